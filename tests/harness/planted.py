@@ -225,6 +225,14 @@ TESTS = {
         "integration/adopt/bridge/test_container.py",
         "test_a_script_that_gives_the_relay_another_file_gets_one_bridge",
     ),
+    "the head start ends beside a remaining worker": (
+        "integration/adopt/bridge/test_migration_end.py",
+        "test_a_job_that_stays_is_released_after_the_finish",
+    ),
+    "a stream's unused group blocks nothing": (
+        "integration/adopt/bridge/test_migration_consumers.py",
+        "test_a_streams_group_that_has_never_read_prevents_the_finish",
+    ),
     "a share of no shards": (
         "integration/order/test_sharing.py",
         "test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards",

@@ -124,6 +124,12 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a script sets up a file that the relay does not read": [
         ("relay/commands/init/container_script.py", " and _has_relays_file(options, script)", "")
     ],
+    "the head start ends beside a remaining worker": [
+        ("sql/adopt/cutover/head_start.sql", " or %(workers_remain)s)", " and %(workers_remain)s is not null)")
+    ],
+    "a stream's unused group blocks nothing": [
+        ("relay/adopt/cutover/new_workers.py", "unfinished[destination] > 0)", "False)")
+    ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [
         ("relay/delivery/suspects.py", "active_claim.received_at > self._quiet_until + START_WITHIN_S", "True")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from contextlib import closing
 
@@ -35,6 +36,19 @@ def test_a_bridge_is_shown_without_a_cutover(stage):
         text = words(served.user("vera").page("/cutovers"))
     assert text == Facts("jobs bridge ... public.jobs")
     assert not re.search("adopt|cut-?over", text, re.IGNORECASE)
+
+
+def test_no_page_suggests_that_the_consumers_were_checked(stage, started):
+    served, database, _ = started
+    report = json.dumps({"jobs": {"table": "public.jobs", "library": "table", "sink": "emails", "share": 100}})
+    sinks = json.dumps({"emails": {"waits": None}})
+    stage.sql("insert into relay.relays (worker, sinks, adoptions) values ('a', %s, %s)", sinks, report)
+    steps.set_share(database, "jobs", 100, step="set")
+    stage.store_figures()
+    vera = served.user("vera")
+    for path in ("/", "/sinks/emails"):
+        assert words(vera.page(path)) == Facts("sending consumers are not checked")
+    assert words(vera.page("/cutovers")) == Facts("workers not checked ... relay cutover status jobs")
 
 
 def test_the_plan_and_both_sides_are_shown(stage, started):

@@ -77,3 +77,29 @@ class FailingActive < ActiveJob::Base
     raise ArgumentError, "always"
   end
 end
+
+class RetriedActive < ActiveJob::Base
+  self.queue_adapter = :sidekiq
+  retry_on ArgumentError, wait: 0, attempts: 3
+
+  # Fails as often as its argument says.
+  def perform(failures)
+    raise ArgumentError, "secret" if executions <= failures
+
+    note(provider_job_id, by: self.class.name, args: [failures])
+  end
+end
+
+class RetriedLaterActive < RetriedActive
+  retry_on ArgumentError, wait: 3600, attempts: 3
+end
+
+# Its retries go to the list "enqueued", from which a test puts them into a job library's table.
+class RetriedInTableActive < RetriedActive
+  class Adapter
+    def enqueue(job) = Sidekiq.redis { |redis| redis.call("RPUSH", "enqueued", JSON.generate(job.serialize)) }
+    def enqueue_at(job, _time) = enqueue(job)
+  end
+
+  self.queue_adapter = Adapter.new
+end

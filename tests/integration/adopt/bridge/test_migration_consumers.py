@@ -1,0 +1,249 @@
+"""`set`, `status` and `finish` ask the broker whether the moved jobs are done. Only evidence prevents the finish."""
+
+import json
+import tomllib
+from contextlib import closing
+
+import pytest
+import redis
+from confluent_kafka import Consumer
+
+from tests.harness.facts import Facts
+from tests.harness.libraries.active_job import job_data
+from tests.harness.libraries.solid_queue import ADD, SolidQueueSide
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
+from tests.servers.base import free_port, wait_until
+
+SOLID = "solid_queue_jobs"
+
+
+def finish(team, *options, name="jobs"):
+    return team.relay.run(
+        "cutover", "finish", name, *options, **{f"RELAY_CUTOVER__{name.upper()}__GATES__VERIFIED": "0s"}
+    )
+
+
+def concerns(team, name="jobs"):
+    return [tuple(concern.values()) for concern in team.relay.json("cutover", "status", name)["new_workers"]]
+
+
+def migrate(team, *options):
+    """Move 20 jobs, and return the warnings of `set`."""
+    team.sql(JOBS + ADD_JOBS)
+    assert team.init("--migrate", "--accept=message", *options)[0] == 0
+    result = team.relay.run("cutover", "set", "jobs", "100")
+    assert result.returncode == 0, result.stderr
+    team.relay("run", "--drain")
+    return result.stderr
+
+
+def age_deliveries(team):
+    team.sql("update relay.cutovers set started_at = started_at - interval '10 min'")
+    team.sql("update relay.ledger set at = at - interval '10 min'")
+
+
+@pytest.fixture
+def topic(kafka):
+    return kafka.new_topic()
+
+
+@pytest.fixture
+def to_kafka(kafka, topic):
+    return "--kafka", kafka.bootstrap, f"--set=sink.topic={topic}"
+
+
+def member(kafka, topic):
+    """Return a consumer that has joined the group with the topic's name, and has read one record without a commit."""
+    settings = {"group.id": topic, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    consumer = Consumer({"bootstrap.servers": kafka.bootstrap, **settings})
+    consumer.subscribe([topic])
+    wait_until(lambda: consumer.poll(1), timeout=120)
+    return consumer
+
+
+def test_a_kafka_group_that_has_never_run_prevents_the_finish(team, to_kafka, topic):
+    assert migrate(team, *to_kafka, f'--set=sink.consumer_groups=["{topic}"]') == Facts(f"{topic} ... no consumer")
+    assert concerns(team) == [(Facts(f"{topic} ... 20"), True)]
+    assert (finish(team).returncode, finish(team, "--ignore-workers").returncode) == (3, 0)
+
+
+def test_a_kafka_group_with_a_member_but_no_offset_blocks_nobody(team, to_kafka, kafka, topic):
+    migrate(team, *to_kafka, f'--set=sink.consumer_groups=["{topic}"]')
+    with closing(member(kafka, topic)):
+        assert finish(team).returncode == 0
+
+
+def test_a_kafka_group_that_is_scaled_to_zero_gets_only_a_warning(team, to_kafka, kafka, topic):
+    migrate(team, *to_kafka, f'--set=sink.consumer_groups=["{topic}"]')
+    consumer = member(kafka, topic)
+    consumer.commit(asynchronous=False)
+    consumer.close()
+    assert concerns(team) == []
+    age_deliveries(team)
+    assert concerns(team) == [(Facts(f"19 of ... 20 ... {topic}"), False)]
+    team.sql(f"delete from relay.ledger; {ADD_JOBS}")
+    team.relay("run", "--drain")
+    assert finish(team).returncode == 0, "its offsets are the only trace of the group"
+
+
+def test_kafka_without_a_group_says_that_it_is_not_checked(team, to_kafka):
+    text = Facts("not checked ... consumer_groups")
+    assert (migrate(team, *to_kafka), concerns(team), finish(team).returncode) == (text, [(text, False)], 0)
+
+
+@pytest.mark.parametrize("table", ["jobs", SOLID])
+def test_init_offers_to_record_the_consumer_group(team, to_kafka, table):
+    team.sql(JOBS + SolidQueueSide.made)
+    options = ("--migrate", *to_kafka)
+    assert team.relay.run("init", "--table", table, *options, "--dry-run").stderr == Facts("sink.consumer_groups")
+    terminal = team.dialogue(*options, table=table)
+    while terminal.screen != Facts("consumer group"):
+        terminal.answer("y")
+    terminal.answer("shop workers", "y")
+    assert tomllib.loads(team.file.read_text())["sinks"][table]["consumer_groups"] == ["shop workers"]
+
+
+@pytest.fixture
+def to_stream(team, redis_url, redis_client):
+    def options(more=""):
+        team.relay.configure(f'[sinks.work]\ntype = "redis-stream"\nurl = "{redis_url}"\nstream = "work"\n{more}')
+        return "--sink", "work"
+
+    return options
+
+
+@pytest.mark.parametrize(("is_named", "exists"), [(True, True), (True, False), (False, True)])
+def test_a_streams_group_that_has_never_read_prevents_the_finish(team, to_stream, redis_client, is_named, exists):
+    if exists:
+        redis_client.xgroup_create("work", "shop", mkstream=True)
+    assert migrate(team, *to_stream('consumer_groups = ["shop"]' if is_named else "")) == Facts("shop")
+    result = finish(team)
+    assert (result.returncode, result.stderr) == (3, Facts("shop ... 20"))
+
+
+@pytest.mark.parametrize("has_left", [True, False])
+def test_a_streams_consumer_that_has_stopped_blocks_nobody(team, to_stream, redis_client, has_left):
+    redis_client.xgroup_create("work", "shop", mkstream=True)
+    migrate(team, *to_stream())
+    ((_, ((entry, _),)),) = redis_client.xreadgroup("shop", "worker", {"work": ">"}, count=1)
+    if has_left:
+        redis_client.xack("work", "shop", entry)
+        redis_client.xgroup_delconsumer("work", "shop", "worker")
+    else:
+        redis_client.xgroup_create("work", "unused archive", "0")
+    assert finish(team).returncode == 0
+
+
+def test_a_stream_without_a_group_may_be_read_without_one(team, to_stream):
+    assert (migrate(team, *to_stream()), finish(team).returncode) == (Facts("not checked ... no consumer group"), 0)
+
+
+def test_celery_is_checked_by_its_results(team, redis_url, redis_client):
+    assert migrate(team, "--celery", redis_url) == Facts("not checked ... relay.celery.results")
+    for (task_id,) in team.sql("select position from relay.ledger limit 11"):
+        redis_client.set(f"celery-task-meta-{task_id}", '{"status": "FAILURE", "result": {"exc_type": "KeyError"}}')
+    result = finish(team)
+    assert (result.returncode, result.stderr) == (3, Facts("11 jobs ... Note ... KeyError ... 20"))
+
+
+def test_a_sink_that_hides_its_consumers_says_so_at_set(team):
+    team.relay.configure('[sinks.plain]\ntype = "memory"\n')
+    team.sql(JOBS)
+    assert team.init("--migrate", "--sink=plain", "--accept=message")[0] == 0
+    text = Facts("not checked ... memory")
+    assert (team.relay.run("cutover", "set", "jobs", "10").stderr, concerns(team)) == (text, [(text, False)])
+
+
+def test_an_unreachable_broker_stops_no_step(team, to_stream):
+    migrate(team, *to_stream())
+    away = {"RELAY_SINKS__WORK__URL": f"redis://127.0.0.1:{free_port()}"}
+    result = team.relay.run("cutover", "set", "jobs", "50", **away)
+    assert (result.returncode, result.stderr) == (0, Facts("not checked"))
+    assert team.relay.run("cutover", "rollback", "jobs", "--yes", **away).stderr != Facts("not checked")
+
+
+class ActiveJobs:
+    """Solid Queue's jobs, moved to a real Sidekiq."""
+
+    def __init__(self, team, url, client):
+        self.team, self.client = team, client
+        team.sql(SolidQueueSide.made)
+        assert team.init("--sidekiq", url, table=SOLID)[0] == 0
+        team.relay("cutover", "set", SOLID, "100")
+
+    def enqueue(self, data, due_in=0):
+        values = {"queue": "default", "kind": data["job_class"], "due_in": due_in, "count": 1}
+        self.team.conn.execute(ADD, {**values, "arguments": json.dumps(data)})
+
+    def move(self, kind, failures):
+        for count in failures:
+            self.enqueue({**json.loads(job_data(kind)), "arguments": [count]})
+        self.team.relay("run", "--drain")
+
+    def return_retries(self, count, due_in=0):
+        """Put the retries into the table, as the adapter `:solid_queue` does."""
+        wait_until(lambda: self.client.llen("enqueued") == count, timeout=60)
+        for text in self.client.lpop("enqueued", count):
+            self.enqueue(json.loads(text), due_in)
+        self.team.relay("run", "--drain")
+
+    def wait_for(self, key, count):
+        wait_until(lambda: self.client.zcard(key) == count, timeout=90)
+
+    def reverse_fields(self, key):
+        for text, score in self.client.zpopmin(key, 1000):
+            fields = dict(reversed(json.loads(text).items()))
+            self.client.zadd(key, {json.dumps(fields, separators=(",", ":")): score})
+
+
+@pytest.fixture
+def active_jobs(team, real_sidekiq, notes):
+    with redis.Redis.from_url(real_sidekiq) as client:
+        yield ActiveJobs(team, real_sidekiq, client)
+        client.delete("retry", "dead", "schedule", "enqueued")
+
+
+@pytest.mark.parametrize(
+    ("kind", "key"), [("RetriedActive", "retry"), ("RetriedLaterActive", "schedule"), ("FailingActive", "dead")]
+)
+def test_retries_in_sidekiq_count_as_failures_of_the_moved_job(team, active_jobs, kind, key):
+    active_jobs.move(kind, [9] * 20)
+    active_jobs.wait_for(key, 20)
+    active_jobs.reverse_fields(key)
+    result = finish(team, name=SOLID)
+    assert (result.returncode, result.stderr) == (3, Facts(f"20 jobs of {kind} ... ArgumentError ... 20 moved"))
+    assert "secret" not in result.stderr
+
+
+def test_retries_that_return_to_the_table_count_as_one_job(team, active_jobs):
+    active_jobs.move("RetriedInTableActive", [9] * 20)
+    for _ in range(2):
+        active_jobs.return_retries(20)
+    active_jobs.wait_for("dead", 20)
+    assert team.sql("select count(*) from relay.ledger") == [(60,)]
+    assert concerns(team, SOLID) == [(Facts("20 jobs ... 20 moved"), True)]
+
+
+def test_a_retry_that_waits_in_the_table_is_a_failure(team, active_jobs):
+    active_jobs.move("RetriedInTableActive", [9] * 20)
+    active_jobs.return_retries(20, due_in=3600)
+    assert concerns(team, SOLID) == [(Facts("20 jobs ... ArgumentError ... 20 moved"), True)]
+
+
+def test_a_retry_that_has_succeeded_is_no_failure(team, active_jobs, notes):
+    active_jobs.move("RetriedActive", [1] * 19 + [9])
+    wait_until(lambda: len(notes()) == 19, timeout=90)
+    active_jobs.wait_for("retry", 1)
+    assert (concerns(team, SOLID), finish(team, name=SOLID).returncode) == ([(Facts("1 job ... 20 moved"), False)], 0)
+
+
+def test_the_retries_of_jobs_that_have_not_moved_block_nobody(team, active_jobs, notes):
+    active_jobs.move("RetriedLaterActive", [0])
+    wait_until(notes, timeout=60)
+    for number in range(20):
+        data = {**json.loads(job_data("RetriedLaterActive")), "arguments": [9]}
+        job = {"class": "Sidekiq::ActiveJob::Wrapper", "wrapped": data["job_class"], "jid": f"{number:024}"}
+        active_jobs.client.lpush("queue:default", json.dumps({**job, "queue": "default", "args": [data]}))
+        active_jobs.enqueue({**data, "exception_executions": {"[KeyError]": 1}}, due_in=3600)
+    active_jobs.wait_for("schedule", 20)
+    assert concerns(team, SOLID) == []

@@ -1,0 +1,211 @@
+"""The end of a migration: workers that remain, jobs that nobody runs, and the steps on each library's page."""
+
+import re
+from importlib.metadata import entry_points
+
+import pytest
+
+from relay.commands.docs import sections
+from relay.commands.migration_steps import FIRST_STEPS, FULL_SHARE_STEPS, LAST_STEPS
+from tests.harness.facts import Facts
+from tests.harness.libraries.good_job import GoodJobSide
+from tests.harness.libraries.que import QueSide
+from tests.harness.libraries.solid_queue import SolidQueueSide
+from tests.harness.library_pages import PAGES
+from tests.harness.redis_sinks import jobs
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, running
+from tests.servers.base import wait_until
+
+SIDES = {"good_jobs": GoodJobSide, "que_jobs": QueSide, "solid_queue_jobs": SolidQueueSide}
+REMAIN = "--set=native_workers=remain"
+IS_READY = "select 1 from relay.head_starts where share = 100 and ends[1] > now()"
+LONG_HEAD_START = 'auto_start = true\nhead_start = "5m"'
+
+
+class Migration:
+    """A library's cut-over to Sidekiq at 100%. Its head start is so long that a slow machine cannot use it up."""
+
+    def __init__(self, team, sidekiq, table, *options):
+        self.team, self.name, self.side = team, table, SIDES[table]()
+        self.side.create(team.url)
+        self.init_output = team.relay("init", "--table", table, "--yes", *sidekiq, *options)
+        self.edit("auto_start = true", LONG_HEAD_START)
+        self.set_output = team.relay("cutover", "set", table, "100")
+
+    def edit(self, old, new):
+        assert old in self.team.file.read_text()
+        self.team.file.write_text(self.team.file.read_text().replace(old, new))
+
+    def finish(self, *options):
+        no_waiting = {f"RELAY_CUTOVER__{self.name.upper()}__GATES__VERIFIED": "0s"}
+        return self.team.relay.run("cutover", "finish", self.name, *options, **no_waiting)
+
+    def has_trigger(self):
+        return f"relay_head_start_{self.name}" in self.team.installed(self.name)[0]
+
+    def remove_from_file(self):
+        self.team.file.write_text(self.team.file.read_text().partition(f"[adopt.{self.name}]")[0])
+
+
+@pytest.mark.parametrize("table", SIDES)
+def test_the_broker_keeps_its_jobs_beside_a_remaining_worker(team, sidekiq, redis_client, table):
+    migration = Migration(team, sidekiq, table, REMAIN)
+    assert migration.finish().returncode == 0
+    with running(team.relay, "run"):
+        wait_until(lambda: team.sql(IS_READY), timeout=60)
+        for _ in range(20):
+            migration.side.add(team.conn)
+            assert migration.side.claim(team.conn) is None
+        wait_until(lambda: len(jobs(redis_client)) == 20, timeout=60)
+    assert team.sql("select 1 from relay.ledger union all select 1 from relay.moves") == []
+    assert not {"cutover_trigger_unused", "cutover_head_start_lost"} & team.findings().keys()
+    assert team.sql(IS_READY) == [], "a relay that stops leaves new jobs to the worker"
+
+
+def test_a_job_that_stays_is_released_after_the_finish(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs", REMAIN)
+    assert migration.finish().returncode == 0
+    with running(team.relay, "run"):
+        wait_until(lambda: team.sql(IS_READY), timeout=60)
+        with team.conn.transaction():
+            migration.side.add(team.conn)
+            team.sql("update good_jobs set serialized_params = serialized_params - 'job_id'")
+            assert migration.side.claim(team.conn) is None
+        wait_until(lambda: migration.side.claim(team.conn), timeout=60)
+
+
+def test_the_finish_drops_the_trigger_if_no_worker_remains(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs")
+    assert migration.finish().returncode == 0
+    team.relay("apply", "--setup")
+    assert (migration.has_trigger(), "cutover_head_start_lost" in team.findings()) == (False, False)
+
+
+def test_the_doctor_names_a_lost_head_start_and_the_setup_restores_it(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs")
+    assert migration.finish().returncode == 0
+    migration.edit("[adopt.good_jobs]", '[adopt.good_jobs]\nnative_workers = "remain"')
+    for damage in ("select", "drop trigger relay_head_start_good_jobs on good_jobs"):
+        team.sql(damage)
+        command = Facts("relay apply --setup")
+        assert team.findings()["cutover_head_start_lost"]["what"] == command
+        assert command in team.relay.json("cutover", "status", "good_jobs")["warnings"]
+        team.relay("status", "--check")
+        team.relay("apply", "--setup")
+        assert (migration.has_trigger(), "cutover_head_start_lost" in team.findings()) == (True, False)
+    team.file.write_text(team.file.read_text().partition("[cutover.")[0])
+    assert team.findings()["cutover_head_start_lost"]["what"] == Facts("[cutover.good_jobs]")
+
+
+def test_forgetting_the_table_drops_the_trigger(team, sidekiq):
+    migration = Migration(team, sidekiq, "solid_queue_jobs", REMAIN)
+    team.relay("run", "--drain")
+    assert (migration.finish().returncode, migration.has_trigger()) == (0, True)
+    migration.remove_from_file()
+    assert "cutover_trigger_unused" in team.findings()
+    team.relay("adopt", "forget", "solid_queue_jobs")
+    assert not migration.has_trigger()
+    assert team.sql("select 1 from pg_proc where proname like 'relay%solid_queue_jobs'") == []
+
+
+def add_staying_job(migration, due_in):
+    migration.side.add(migration.team.conn, due_in=due_in)
+    migration.team.sql("update good_jobs set concurrency_key = 'k'")
+
+
+def test_jobs_that_stay_need_a_worker(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs", REMAIN)
+    add_staying_job(migration, -3 * 3600)
+    text = Facts("1 due job ... Shop::SendReceipt ... no existing worker")
+    check, finish = team.relay.run("status", "--check"), migration.finish()
+    assert (check.returncode, check.stderr, finish.returncode, finish.stderr) == (3, text, 3, text)
+    assert team.findings()["cutover_jobs_unattended"]["what"] == text
+    team.relay("status", "--check", "--max-age", "4h")
+    assert migration.finish("--ignore-workers").returncode == 0
+    assert team.relay.json("cutover", "status", "good_jobs")["new_workers"] == [{"text": text, "blocks": True}]
+
+
+@pytest.mark.parametrize(("due_in", "has_worker"), [(-300, False), (3600, False), (-3 * 3600, True)])
+def test_jobs_that_stay_block_nobody_unless_they_are_late_and_lack_a_worker(team, sidekiq, due_in, has_worker):
+    migration = Migration(team, sidekiq, "good_jobs", REMAIN)
+    add_staying_job(migration, due_in)
+    if has_worker:
+        team.sql("insert into good_job_processes select gen_random_uuid(), t, t from timezone('UTC', now()) t")
+    team.relay("status", "--check")
+    finish = migration.finish()
+    assert (finish.returncode, finish.stderr == Facts("listens to their queues")) == (0, has_worker)
+
+
+@pytest.mark.parametrize(
+    ("share", "options", "is_refused"),
+    [("100", (), True), ("50", (), False), ("100", ("--set=native_workers=none",), False)],
+)
+def test_apply_keeps_a_cutover_whose_workers_were_stopped(team, sidekiq, share, options, is_refused):
+    team.sql(JOBS + ADD_JOBS)
+    assert team.init("--migrate", *sidekiq, *options)[0] == 0
+    team.relay("cutover", "set", "jobs", share)
+    earlier = team.file.with_name("earlier.toml")
+    earlier.write_text(team.file.read_text().partition("[adopt.jobs]")[0])
+    apply = ("apply", "--config", str(earlier), "--keep-history", "--yes")
+    with running(team.relay, "run"):
+        wait_until(lambda: team.sql("select 1 from relay.live_relays where adoptions ? 'jobs'"), timeout=60)
+        result = team.relay.run(*apply)
+        advice = Facts("relay cutover rollback jobs ... previous ... --drop-cutover")
+        assert (result.returncode != 0, result.stderr == advice) == (is_refused, is_refused)
+        team.relay("apply")
+        team.relay(*apply, "--drop-cutover")
+        team.relay("cutover", "rollback", "jobs", "--yes")
+        team.relay(*apply)
+    team.relay("cutover", "set", "jobs", "100")
+    team.relay(*apply)
+
+
+def test_the_status_shows_the_percentage(team, sidekiq):
+    team.sql(JOBS)
+    assert team.init("--migrate", *sidekiq)[0] == 0
+    team.relay("cutover", "set", "jobs", "30")
+    team.relay("run", "--drain")
+    assert team.relay("status") == Facts("public.jobs ... 30%")
+    team.file.write_text(team.file.read_text().partition("[adopt.jobs]")[0])
+    assert [table["share"] for table in team.relay.json("status")["source_tables"]] == [30]
+
+
+@pytest.mark.parametrize("table", ["good_jobs", "solid_queue_jobs"])
+def test_init_examines_finished_jobs(team, sidekiq, table):
+    side = SIDES[table]()
+    side.create(team.url)
+    side.add(team.conn, queue="reports")
+    team.sql(f"update {table} set concurrency_key = 'k'")
+    side.add(team.conn, queue="mail")
+    while job := side.claim(team.conn):
+        side.complete(team.conn, job)
+    output = team.relay("init", "--table", table, *sidekiq, "--dry-run")
+    for facts in ("0 due ... mail, reports", "1 finished job ... concurrency key", "native_workers=remain"):
+        assert output == Facts(facts)
+
+
+def code_lines(library, anchor):
+    (section,) = (section for section in sections((PAGES / f"{library}.md").read_text()) if section.anchor == anchor)
+    blocks = re.findall(r"(?s)```\w*\n(.*?)```", section.text)
+    return {line.strip() for block in blocks for line in block.splitlines()} - {""}
+
+
+@pytest.mark.parametrize(("table", "library"), [("good_jobs", "good_job"), ("solid_queue_jobs", "solid_queue")])
+def test_each_command_prints_the_lines_that_the_page_has_for_its_step(team, sidekiq, table, library):
+    migration = Migration(team, sidekiq, table)
+    status = team.relay("cutover", "status", table)
+    outputs = [migration.init_output, migration.set_output, status, migration.finish().stdout]
+    steps = [code_lines(library, anchor) for anchor in (FIRST_STEPS, FULL_SHARE_STEPS, LAST_STEPS)]
+    printed = [[lines <= set(map(str.strip, output.splitlines())) for lines in steps] for output in outputs]
+    assert printed == [[True, False, False], [False, True, False], [False, True, False], [False, False, True]]
+    assert outputs[-1] == Facts("relay docs migrating/tutorial.md#move-recurring-jobs")
+
+
+def test_the_steps_for_sidekiq_are_not_printed_for_another_broker(team, redis_url, redis_client):
+    assert "good_job start" not in Migration(team, ("--celery", redis_url), "good_jobs").set_output
+
+
+def test_every_librarys_page_has_the_three_steps():
+    for library in entry_points(group="outbox_relay.libraries").names - {"table"}:
+        anchors = {section.anchor for section in sections((PAGES / f"{library}.md").read_text())}
+        assert {FIRST_STEPS, FULL_SHARE_STEPS, LAST_STEPS} <= anchors, library
