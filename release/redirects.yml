@@ -55,6 +55,9 @@ plugins:
       migrating/libraries/solid_queue.md#head-start-in-solid-queue: migrating/libraries/solid_queue.md#what-changes-after-solid-queue
       migrating/libraries/table.md#bridge-the-table-permanently: start/bridge.md
       migrating/libraries/table.md#what-changes-for-your-table: reference/table.md#how-your-workers-must-claim
+      migrating/libraries/delayed_job.md#keep-the-transactional-enqueue: migrating/tutorial.md#keep-the-transactional-enqueue
+      migrating/libraries/delayed_job.md#what-changes-in-sidekiq: migrating/tutorial.md#what-changes-in-sidekiq
+      migrating/libraries/solid_queue.md#switch-the-adapter: migrating/libraries/solid_queue.md#after-the-finish
       migrating/overview.md#configure-an-adoption: reference/table.md#describe-the-table
       migrating/overview.md#how-a-job-moves: migrating/cutover.md#how-a-job-moves
       migrating/overview.md#inventory: reference/table.md#describe-the-table
