@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
-from psycopg.sql import SQL, Composable
+from psycopg.sql import SQL, Composable, Identifier
 
 from relay.adopt.libraries.sql_parts import with_parts, written_columns
 from relay.adopt.library import Library, Tables, TimeColumn, is_due
@@ -19,9 +19,9 @@ class Oban(Library):
     """Oban's adapter. A moved job is marked completed, or deleted if Oban had not made it available yet."""
 
     name = "oban"
-    title = "Oban 2 (Elixir), from its migration 11 on"
+    title = "Oban 2 (Elixir) from its migration 11 on, and Oban 0.7 (Python)"
     runs_first = "smaller"
-    tables: ClassVar = {"jobs": "oban_jobs", "peers": "oban_peers"}
+    tables: ClassVar = {"jobs": "oban_jobs", "peers": "oban_peers", "leaders": "oban_leaders"}
     run_at = "scheduled_at"
     columns: ClassVar = {
         "jobs": {
@@ -30,8 +30,8 @@ class Oban(Library):
             "queue": "text",
             "worker": "text",
             "args": "jsonb",
-            "attempt": "integer",
-            "max_attempts": "integer",
+            "attempt": "integer|smallint",
+            "max_attempts": "integer|smallint",
             "inserted_at": TIME,
             "scheduled_at": TIME,
             "attempted_at": TIME,
@@ -41,10 +41,11 @@ class Oban(Library):
             "meta": "jsonb",
         },
         "peers": {"node": "text", "started_at": TIME, "expires_at": TIME},
+        "leaders": {"node": "text", "elected_at": TIME, "expires_at": TIME},
     }
     other_columns = frozenset({"errors", "tags", "discarded_at", "cancelled_at", *GENERATED_COLUMNS})
     table_prefix = "oban_"
-    other_tables = ("oban_beats", "oban_crons", "oban_producers", "oban_queues", "oban_workflows")
+    other_tables = ("oban_beats", "oban_crons", "oban_leaders", "oban_producers", "oban_queues", "oban_workflows")
     changes = (
         "Oban's cron still inserts its jobs: keep one node with that plug-in, or move the schedule.",
         "A unique job counts as completed once it has moved; one that moved while scheduled no longer counts at all.",
@@ -52,9 +53,17 @@ class Oban(Library):
         "Backoff, snoozing and timeouts are up to the new consumer. Oban.cancel_job cannot reach a job that moved.",
     )
     _insert_columns: Composable | None = None
+    _is_python = False
+    """True if only Oban for Python has created tables. It keeps its leader in `oban_leaders`, not in `oban_peers`."""
 
     def adapt(self, found: Tables) -> None:
         self._insert_columns = written_columns(self, found, GENERATED_COLUMNS)
+        relations = super().relations()
+        self._is_python = relations["leaders"] in found and relations["peers"] not in found
+
+    def relations(self) -> Mapping[str, tuple[str, str]]:
+        unused = "peers" if self._is_python else "leaders"
+        return {name: table for name, table in super().relations().items() if name != unused}
 
     def time_column(self) -> TimeColumn | None:
         # A head start needs sub-second times. It also needs `undelay`, which deletes a row and reinserts all its
@@ -81,8 +90,16 @@ class Oban(Library):
         return (self.table, "delete") in self.denied
 
     def has(self, name: str) -> bool:
+        if name == "version":
+            return not self._is_python
         return self._insert_columns is not None if name in ("restored", "undelay") else super().has(name)
 
     def names(self) -> Mapping[str, Composable]:
-        fragments = {"written": self._insert_columns or SQL(""), "is_due": is_due("j", super().time_column())}
-        return {**with_parts(self, super().names(), "reason", "headers"), **fragments}
+        names = with_parts(self, super().names(), "reason", "headers")
+        return {
+            **names,
+            "written": self._insert_columns or SQL(""),
+            "is_due": is_due("j", super().time_column()),
+            "leaders": names["leaders" if self._is_python else "peers"],
+            "elected_at": Identifier("elected_at" if self._is_python else "started_at"),
+        }

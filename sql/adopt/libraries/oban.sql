@@ -21,7 +21,7 @@ case when j.state::text = 'suspended' or j.meta @> '{{"on_hold": true}}' then 'O
 end
 
 -- name: version
--- Oban keeps the number of its last migration as the comment of its table.
+-- Oban keeps the number of its last migration as the comment of its table. Oban for Python records no version.
 select 'migration ' || coalesce(obj_description(t.typrelid, 'pg_class'), 'unknown')
   from pg_type t
  where t.oid = pg_typeof(null::{stored})
@@ -167,6 +167,6 @@ select j.worker as kind, j.queue, r.reason, count(*) as jobs, min(j.id)::text as
 -- name: workers
 -- Lists only the leader, as the other nodes do not register (lib/oban/peers/database.ex).
 select 'node ' || p.node || ' (the leader)' as name,
-       extract(epoch from now() - (p.started_at at time zone 'UTC'))::float8 as seconds
-  from {peers} p
+       extract(epoch from now() - (p.{elected_at} at time zone 'UTC'))::float8 as seconds
+  from {leaders} p
  where p.expires_at > now() at time zone 'UTC'

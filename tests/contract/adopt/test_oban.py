@@ -15,7 +15,7 @@ from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.table_transfer import move
 from relay.adopt.testing.native import Conn
 from tests.contract.adopt.stand_in import Described, commit_under, places
-from tests.harness.libraries.oban import NOW, PRUNE, STAGE, ObanSide
+from tests.harness.libraries.oban import AS_IN_PYTHON, MADE, NOW, PRUNE, STAGE, ObanSide
 from tests.servers.base import wait_until
 
 
@@ -98,3 +98,34 @@ class TestOban(ObanSide, Described):
         plain, rich = (json.loads(one.headers) for one in self.moved(conn))
         assert {name: rich[name] for name in rich.keys() - plain} == {"priority": 2, "tags": ["x"], "meta": {"user": 7}}
         assert conn.execute("select priority from relay.outbox order by id").fetchall() == [(None,), ("low",)]
+
+
+class PythonOban(ObanSide, Described):
+    made = f"{MADE}; {AS_IN_PYTHON}"
+
+
+def test_the_tables_of_oban_for_python(relay_database_url: str) -> None:
+    PythonOban().check_briefly(relay_database_url)
+
+
+@pytest.mark.parametrize("table", ["oban_peers", "oban_leaders"])
+def test_the_leader_is_a_worker_until_its_lease_ends(relay_database_url: str, table: str) -> None:
+    side = PythonOban() if table == "oban_leaders" else TestOban()
+    side.create(relay_database_url)
+    adapter = side.adoption().adapter
+    with psycopg.connect(relay_database_url) as conn:
+        assert problems(conn, adapter) == []
+        for node, lease in (("alive", "1 h"), ("dead", "-1 h")):
+            conn.execute(f"insert into {table} values (%s, %s, {NOW}, {NOW} + %s::interval)", [node, node, lease])
+        ((name, _),) = conn.execute(adapter.statement("workers"), adapter.values())
+    assert "alive" in name
+
+
+def test_an_elixir_database_needs_no_new_grant_once_oban_for_python_joins_it(relay_database_url: str) -> None:
+    side = TestOban()
+    side.create(relay_database_url)
+    adapter = side.adoption().adapter
+    with psycopg.connect(relay_database_url) as conn:
+        conn.execute("create table oban_leaders (node text, elected_at timestamp, expires_at timestamp)")
+        assert problems(conn, adapter) == []
+    assert {table for _, table in adapter.privileges()} == {"oban_jobs", "oban_peers"}

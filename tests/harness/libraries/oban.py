@@ -1,4 +1,4 @@
-"""Oban: a table with its columns, and stand-ins for its worker, its stager and its pruner."""
+"""Oban for Elixir: a table with its columns, and stand-ins for its worker, its stager and its pruner."""
 
 from relay.adopt.libraries.oban import Oban
 from relay.adopt.testing.native import Conn
@@ -20,6 +20,15 @@ create index oban_jobs_fetching on oban_jobs (state, queue, priority, scheduled_
 create unlogged table oban_peers (
   name text primary key, node text not null, started_at timestamp not null, expires_at timestamp not null)
 """
+AS_IN_PYTHON = """
+alter table oban_jobs alter attempt type smallint, alter max_attempts type smallint, alter priority type smallint,
+  alter id drop default, drop errors, add errors jsonb not null default '[]';
+drop sequence oban_jobs_id_seq;
+alter table oban_jobs alter id add generated always as identity;
+alter table oban_peers rename started_at to elected_at;
+alter table oban_peers rename to oban_leaders
+"""
+"""How the tables of Oban 0.7 for Python differ. The drill runs that package itself."""
 NOW = "timezone('UTC', now())"
 # As in Oban, stager and pruner choose their jobs without a lock, and do not look at them again.
 STAGE = f"""
