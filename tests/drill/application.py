@@ -22,6 +22,7 @@ from tests.servers import delayed_job
 from tests.servers.base import Server, run_server
 from tests.servers.debian import chrooted, debian_root
 from tests.servers.node import npm_package
+from tests.servers.oban import oban_python
 from tests.servers.packages import run_quietly
 
 PROGRAMS = Path(__file__).with_name("programs")
@@ -50,6 +51,11 @@ class Application:
     program: Sequence[str]
     at_once: int
 
+    @property
+    def adapter(self) -> str:
+        """The value of `library` in the configuration."""
+        return NATIVES[self.library].adapter or self.library
+
     def add(self, jobs: Sequence[Job]) -> None:
         self._run("add", json.dumps([job._asdict() for job in jobs]))
 
@@ -57,11 +63,16 @@ class Application:
         """How many jobs the library's own tools find."""
         return int(self._run("read").splitlines()[-1])
 
+    def clean_up(self) -> None:
+        self._run("clean")
+
     def worker(self, name: str, journal: Journal) -> AbstractContextManager[Server]:
         return self._start([*self.program, self.library, "work"], name, journal)
 
-    def scheduler(self, journal: Journal) -> AbstractContextManager[Server]:
-        return self._start([*self.program, self.library, "schedule"], SCHEDULER, journal, PGAPPNAME=SCHEDULER)
+    def scheduler(self, journal: Journal, late_s: int) -> AbstractContextManager[Server]:
+        """`late_s`: by how much its clock is behind that of the first scheduler."""
+        argv = [*self.program, self.library, "schedule"]
+        return self._start(argv, SCHEDULER, journal, PGAPPNAME=SCHEDULER, LATE_S=str(late_s))
 
     def consumer(self, redis_url: str, journal: Journal) -> AbstractContextManager[Server]:
         """The same jobs under Sidekiq (those of Delayed Job), or under Celery on Redis."""
@@ -114,6 +125,8 @@ def program_of(library: str) -> Iterator[list[str]]:
                 build = ["build", "-C", str(PROGRAMS / name), "-buildvcs=false", "-o", f"{built}/river"]
                 run_quietly(go, *build, "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s", CGO_ENABLED="0")  # quickly
                 yield [f"{built}/river"]
+        case "with_oban":
+            yield [str(oban_python()), "-m", f"tests.drill.programs.{name}"]
         case _:
             yield [sys.executable, "-m", f"tests.drill.programs.{name}"]
 

@@ -13,7 +13,7 @@ import redis
 
 from tests.drill.application import Application, program_of
 from tests.drill.drill import Broker, Postgres
-from tests.drill.journal import Journal
+from tests.drill.journal import TIMED_TICK, Journal
 from tests.drill.natives import NAME, NATIVES
 from tests.harness.redis_sinks import job_texts, payloads
 from tests.servers.elasticmq import ElasticMq
@@ -23,9 +23,9 @@ from tests.servers.proxy import FaultProxy
 from tests.servers.redis import RedisServer
 
 
-def names(texts: Iterable[Any]) -> list[str]:
-    """Of the jobs in these messages, without the ticks."""
-    return [found[0] for text in texts if (found := re.search(NAME, str(text)))]
+def names(texts: Iterable[Any], pattern: str = NAME) -> list[str]:
+    """Of the jobs in these messages. By default, without the ticks."""
+    return [found[0] for text in texts if (found := re.search(pattern, str(text)))]
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +73,8 @@ def to_stream(proxied_redis: Redis) -> Broker:
 @pytest.fixture
 def to_sidekiq(proxied_redis: Redis) -> Broker:
     url, client, proxy = proxied_redis
-    return Broker({"type": "sidekiq", "url": proxy.url(url)}, proxy, lambda: names(job_texts(client)))
+    sink = {"type": "sidekiq", "url": proxy.url(url)}
+    return Broker(sink, proxy, lambda: names(job_texts(client)), ticks=lambda: names(job_texts(client), TIMED_TICK))
 
 
 @pytest.fixture

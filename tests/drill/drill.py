@@ -6,8 +6,8 @@ import json
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, closing, redirect_stdout
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, redirect_stdout
 from io import StringIO
 from typing import Any, NamedTuple
 from unittest.mock import patch
@@ -26,13 +26,17 @@ from tests.servers.postgres import PostgresCluster
 from tests.servers.proxy import FaultProxy
 
 WATCH = f"""
-create table moves (nth serial, name text, attempts integer, at timestamptz default clock_timestamp());
+create table moves (nth serial, name text, attempts integer, payload text, at timestamptz default clock_timestamp());
+create table failures (name text, job_id text);
+create table ticks (name text, is_refused boolean);
+create sequence idle_polls;
 create table trap as select null::integer as nth;
 create function note_move() returns trigger language plpgsql security definer as $$
 declare
   this integer;
 begin
-  insert into public.moves (name, attempts) values (substring(new.payload::text from '{NAME}'), new.attempts)
+  insert into public.moves (name, attempts, payload)
+  values (substring(new.payload::text from '{NAME}'), new.attempts, new.payload::text)
   returning nth into this;
   perform pg_sleep(0.004) from public.trap where nth is not null;
   while this >= (select nth from public.trap) loop
@@ -43,7 +47,9 @@ end $$;
 create trigger note_move after insert on relay.outbox for each row execute function note_move()
 """
 """Notes each job that moves; a tick has no name. From the job that `trap` names on, relays stay in the middle of their
-transaction. Before it they are about as slow as native workers, so that both reach for the same jobs."""
+transaction. Before it they are about as slow as native workers, so that both reach for the same jobs.
+
+Simulated libraries note their `failures`, their schedulers' `ticks`, and their workers' `idle_polls`."""
 TRAPPED = """
 select application_name from pg_stat_activity
  where datname = current_database() and wait_event = 'PgSleep' and (select last_value from moves_nth_seq) >= %s
@@ -60,6 +66,8 @@ class Broker(NamedTuple):
     arrived: Callable[[], list[str]]
     """Names of the jobs, those of a key in their order."""
     exactly_once: bool = True
+    ticks: Callable[[], list[str]] = list
+    """Names of the recurring job's runs, if they have their time."""
 
 
 class Postgres:
@@ -89,7 +97,7 @@ class Drill:
         self.interrupted: set[str] = set()
         """Jobs that a native worker held when it was killed or lost the database: every library runs them again."""
         self.workers: dict[str, Server] = {}
-        self.scheduler: Server | None = None
+        self.schedulers: dict[str, Server] = {}
         self._relays: dict[str, Server] = {}
         self._stack = stack
         self._patience = patience
@@ -105,10 +113,7 @@ class Drill:
             jobs.append(Job(f"job-{number:06}", key, at))
         retrying = [job.name for job in jobs if job.name.endswith("3")]
         native = self.native
-        with psycopg.connect(self.outbox.url) as conn:
-            # As while a share changes: no relay takes a job before it has its attempts.
-            conn.execute(statement("adopt/cutover/steps/lock"), {"adoption": "jobs"})
-            conn.execute("set idle_in_transaction_session_timeout = 0")
+        with self.holding_relays():  # No relay takes a job before it has its attempts.
             self.application.add([*jobs, *others])
             self.outbox.sql(f"update {native.table} j set {native.retrying} where {native.name} = any (%s)", retrying)
         if native.prepare and not self.jobs:
@@ -116,13 +121,21 @@ class Drill:
         self.retrying.update(retrying)
         self.jobs.update((job.name, job) for job in jobs)
 
+    @contextmanager
+    def holding_relays(self) -> Iterator[None]:
+        """No relay takes a job meanwhile, as while a share changes."""
+        with psycopg.connect(self.outbox.url) as conn:
+            conn.execute(statement("adopt/cutover/steps/lock"), {"adoption": "jobs"})
+            conn.execute("set idle_in_transaction_session_timeout = 0")
+            yield
+
     def grant(self) -> None:
         """Give the role of relays and commands what `relay adopt plan` prints, and nothing else."""
         self.outbox.sql(CREATE_ROLE)
         if self.application.library == "table":  # It has no plan: these are the grants of its guide.
             self.outbox.sql("grant select, insert, update, delete on jobs to relay_worker")
             return
-        (plan,) = json.loads(self.command("adopt", "plan", self.application.library, "--json", owner=True))["plans"]
+        (plan,) = json.loads(self.command("adopt", "plan", self.application.adapter, "--json", owner=True))["plans"]
         self.outbox.sql("".join(plan["grants"]))
 
     def command(self, *arguments: str, owner: bool = False) -> str:
@@ -143,8 +156,8 @@ class Drill:
         try:
             wait_until(true, timeout=self._patience, interval=0.1, what=what)
         except TimeoutError:
-            for name, server in {**self.workers, **self._relays, SCHEDULER: self.scheduler}.items():
-                print(f"{name} said:", server and server.tail(), sep="\n")
+            for name, server in {**self.workers, **self._relays, **self.schedulers}.items():
+                print(f"{name} said:", server.tail(), sep="\n")
             raise
         self._say(what)
 
@@ -171,15 +184,20 @@ class Drill:
     def start_worker(self, name: str) -> None:
         self.workers[name] = self._stack.enter_context(self.application.worker(name, self.journal))
 
-    def start_scheduler(self) -> None:
-        """In place of the one that runs."""
-        if self.scheduler:
-            self.scheduler.kill()
-        self.scheduler = self._stack.enter_context(self.application.scheduler(self.journal))
+    def start_schedulers(self) -> None:
+        """In place of those that run. Each is a second behind the previous one, so it meets runs that have moved."""
+        self.kill_schedulers()
+        for number in range(self.native.schedulers):
+            scheduler = self.application.scheduler(self.journal, late_s=number)
+            self.schedulers[f"{SCHEDULER} {number}"] = self._stack.enter_context(scheduler)
+
+    def kill_schedulers(self) -> None:
+        while self.schedulers:
+            self.schedulers.popitem()[1].kill()
 
     def ticks(self) -> int:
         """How often the recurring job has run or moved."""
-        return self.journal.ticks + self.outbox.sql("select count(*) from moves where name is null")[0][0]
+        return len(self.journal.ticks) + self.outbox.sql("select count(*) from moves where name is null")[0][0]
 
     def run_natively(self, more: int) -> None:
         goal = len(self.journal.ended) + more
@@ -200,7 +218,7 @@ class Drill:
         for worker in self.workers:
             self.assert_not_moved(worker)
         postgres.restart()
-        self.start_scheduler()
+        self.start_schedulers()
         for worker in self.workers:
             # A job that has ended may not have been acknowledged yet.
             last = [run.job for run in self.journal.begun if run.worker == worker][-self.application.at_once :]

@@ -4,6 +4,7 @@ however fast or slow the machine is."""
 from __future__ import annotations
 
 import os
+import re
 import socket
 import threading
 from contextlib import suppress
@@ -11,6 +12,8 @@ from typing import NamedTuple
 
 TICK = "tick"
 """The name of every run of the recurring job. It ends at once."""
+TIMED_TICK = f"{TICK}-[0-9]+"
+"""The name of such a run, with its time, where several schedulers try to enqueue it."""
 
 
 def report(name: str) -> None:
@@ -31,7 +34,7 @@ class Journal:
     def __init__(self, allowed: float = 0) -> None:
         self.begun: list[Run] = []
         self.ended: list[str] = []
-        self.ticks = 0
+        self.ticks: list[Run] = []
         self._allowed = allowed
         self._running: list[tuple[Run, socket.socket]] = []
         self._held: set[str] = set()
@@ -80,8 +83,8 @@ class Journal:
         with suppress(OSError), connection.makefile() as lines:
             words = lines.readline().split()
             with self._lock:
-                if words[1:] == [TICK]:
-                    self.ticks += 1
+                if words and re.fullmatch(f"{TICK}|{TIMED_TICK}", words[-1]):
+                    self.ticks.append(Run(*words))
                     connection.sendall(b"\n")
                 elif words and self._listener.fileno() >= 0:
                     self.begun.append(Run(*words))

@@ -8,6 +8,7 @@ from typing import Any
 
 NAME = "job-[0-9]{6}"
 """Of a job: it is found in a row or a message of any form."""
+FAILING = "1"
 
 
 @dataclass(frozen=True)
@@ -28,6 +29,14 @@ class Native:
     prepare: str | None = None
     schedules: int = 0
     """Jobs that the schedule keeps in the table. They stay, and fire only if a native worker remains."""
+    adapter: str | None = None
+    """The value of `library` in the configuration, if it differs from the name in `NATIVES`."""
+    schedulers: int = 1
+    """With several, each enqueues every run of the recurring job, and only the library's table refuses duplicates."""
+    retry_on: bool = False
+    """Whether jobs whose name ends in `FAILING` fail at first, and Active Job enqueues them again."""
+    cleans_after_jobs: bool = False
+    """Whether only a worker that has run a job cleans up, or the command `clean`. Otherwise the scheduler does."""
 
 
 FETCHED = """
@@ -120,6 +129,9 @@ NATIVES = {
         "executions_count = 2, error = 'failed'",
         "with expired as (delete from good_job_processes)"
         " update good_jobs j set performed_at = performed_at - interval '6 min' where locked_by_id is not null",
+        schedulers=2,
+        retry_on=True,
+        cleans_after_jobs=True,
     ),
     "solid_queue": Native(
         "stand_ins",
@@ -129,12 +141,21 @@ NATIVES = {
              insert into solid_queue_ready_executions (job_id, queue_name, created_at)
              select job_id, 'default', now() from freed)
            update solid_queue_jobs j set updated_at = now() where id in (table freed)""",
+        schedulers=2,
+        retry_on=True,
     ),
     "oban": Native(
+        "with_oban",
+        "oban_jobs",
+        "state = 'retryable', attempt = 2",
+        "update oban_jobs j set attempted_at = attempted_at - interval '2 h' where state = 'executing'",
+    ),
+    "oban_elixir": Native(
         "stand_ins",
         "oban_jobs",
         "state = 'retryable', attempt = 2",
         "update oban_jobs j set state = 'available' where state = 'executing'",
+        adapter="oban",
     ),
     "pgmq": Native(
         "stand_ins",

@@ -6,5 +6,6 @@
     to the port `JOURNAL`, and ends when that answers.
 `schedule`: the library's scheduler, with a recurring job whose name is `tick`; and its clean-up of finished jobs,
     as often as it can run.
+`clean`: the library's command that deletes finished jobs, if its scheduler does not.
 `read`: reads every job with the library's own tools, and prints the number of those that are not done.
 """

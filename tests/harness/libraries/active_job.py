@@ -13,6 +13,8 @@ from relay.adopt.testing.native import Conn
 from tests.harness.libraries.sides import LibrarySide
 
 KINDS = ("Shop::SendReceipt", "Shop::Other")
+RETRIED_ON = "[Shop::Error]"
+"""The key in `exception_executions`: the list of exceptions that a `retry_on` names."""
 
 
 def job_data(kind: str, queue: str = "default", *, executions: int = 0, job_id: str | None = None) -> str:
@@ -32,6 +34,13 @@ def job_data(kind: str, queue: str = "default", *, executions: int = 0, job_id: 
         "scheduled_at": None,
     }
     return json.dumps(data)
+
+
+def retried(data: str) -> str:
+    """The data that `retry_on` enqueues after a failure of the job with this data. The `job_id` stays the same."""
+    job = json.loads(data)
+    failures = job["exception_executions"].get(RETRIED_ON, 0) + 1
+    return json.dumps({**job, "executions": job["executions"] + 1, "exception_executions": {RETRIED_ON: failures}})
 
 
 def select_rows(conn: Conn, query: str, native_id: int | str) -> list[dict[str, Any]]:

@@ -1,11 +1,11 @@
 """GoodJob: its tables as its migration makes them, and a stand-in process for two of its lock strategies."""
 
 from typing import Any
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from relay.adopt.libraries.good_job import GoodJob
 from relay.adopt.testing.native import Conn
-from tests.harness.libraries.active_job import RubySide, job_data, select_rows
+from tests.harness.libraries.active_job import RubySide, job_data, retried, select_rows
 
 CREATE = """
 create table good_jobs (
@@ -66,6 +66,22 @@ with executions as (
 update good_jobs set finished_at = clock_timestamp() at time zone 'UTC', locked_by_id = null, locked_at = null,
                      lock_type = null, error = null, error_event = null where id = %(id)s
 """
+ENQUEUE_AGAIN = """
+update good_jobs set serialized_params = %(data)s::jsonb, performed_at = null, created_at = t.now,
+                     scheduled_at = t.now + make_interval(secs => %(wait)s)
+  from (select clock_timestamp() at time zone 'UTC' as now) t where id = %(id)s
+"""
+END_RETRIED = """
+with executions as (
+  update good_job_executions
+     set finished_at = clock_timestamp() at time zone 'UTC', duration = '1 s', error = 'failed', error_event = 3
+   where active_job_id = %(id)s and finished_at is null
+)
+update good_jobs set locked_by_id = null, locked_at = null, lock_type = null, error = 'failed', error_event = 3
+ where id = %(id)s
+"""
+"""The `error_event` 3 means "retried"."""
+MARK_RECURRING = "update good_jobs set cron_key = 'tick', cron_at = to_timestamp(%s) at time zone 'UTC' where id = %s"
 
 
 class GoodJobSide(RubySide):
@@ -120,6 +136,21 @@ class GoodJobSide(RubySide):
     def complete(self, conn: Conn, native_id: str) -> None:
         conn.execute(END, {"id": native_id})
         conn.execute(f"select pg_advisory_unlock({LOCK})", [native_id])
+
+    def data(self, conn: Conn, native_id: str) -> str:
+        ((data,),) = conn.execute("select serialized_params::text from good_jobs where id = %s", [native_id])
+        return data
+
+    def retry(self, conn: Conn, native_id: str, wait: float) -> None:
+        """Fail a claimed job whose class has `retry_on`. The adapter reuses the row while the worker still holds it."""
+        conn.execute(ENQUEUE_AGAIN, {"id": native_id, "data": retried(self.data(conn, native_id)), "wait": wait})
+        conn.execute(END_RETRIED, {"id": native_id})
+        conn.execute(f"select pg_advisory_unlock({LOCK})", [native_id])
+        self.held[conn.info.backend_pid].remove(UUID(native_id))
+
+    def mark_recurring(self, conn: Conn, native_id: str, at: float) -> None:
+        """Make a new job the run of a recurring job at this time. Raises `UniqueViolation` if there is one already."""
+        conn.execute(MARK_RECURRING, [at, native_id])
 
     def rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
         jobs = select_rows(conn, "select * from good_jobs where id = %s", native_id)

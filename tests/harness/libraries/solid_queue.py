@@ -7,7 +7,7 @@ from psycopg.sql import SQL, Identifier
 
 from relay.adopt.libraries.solid_queue import SolidQueue
 from relay.adopt.testing.native import Conn
-from tests.harness.libraries.active_job import KINDS, RubySide, job_data
+from tests.harness.libraries.active_job import KINDS, RubySide, job_data, retried
 
 CREATE = """
 create table solid_queue_jobs (
@@ -40,6 +40,11 @@ create table solid_queue_blocked_executions (
 create table solid_queue_failed_executions (
   id bigserial primary key, job_id bigint not null unique references solid_queue_jobs on delete cascade,
   error text, created_at timestamp(6) not null
+);
+create table solid_queue_recurring_executions (
+  id bigserial primary key, job_id bigint not null unique references solid_queue_jobs on delete cascade,
+  task_key character varying not null, run_at timestamp(6) not null, created_at timestamp(6) not null,
+  unique (task_key, run_at)
 );
 create table solid_queue_pauses (
   id bigserial primary key, queue_name character varying not null unique, created_at timestamp(6) not null
@@ -92,6 +97,11 @@ FINISH = (
     " from (select now() at time zone 'UTC' as now) t where id = %s"
 )
 
+MARK_RECURRING = """
+insert into solid_queue_recurring_executions (task_key, run_at, job_id, created_at)
+values ('tick', to_timestamp(%s) at time zone 'UTC', %s, now() at time zone 'UTC')
+"""
+
 
 class SolidQueueSide(RubySide):
     library = SolidQueue
@@ -118,6 +128,26 @@ class SolidQueueSide(RubySide):
         with conn.transaction():
             conn.execute(FINISH, [int(native_id)])
             conn.execute("delete from solid_queue_claimed_executions where job_id = %s", [int(native_id)])
+
+    def data(self, conn: Conn, native_id: str) -> str:
+        ((data,),) = conn.execute("select arguments from solid_queue_jobs where id = %s", [int(native_id)])
+        return data
+
+    def retry(self, conn: Conn, native_id: str, wait: float) -> None:
+        """Fail a claimed job whose class has `retry_on`. The adapter inserts a new row, and the old one is finished.
+
+        Solid Queue commits the two steps separately, so its own crash can fork a job. That is left out here.
+        """
+        ((queue, kind, data),) = conn.execute(
+            "select queue_name, class_name, arguments from solid_queue_jobs where id = %s", [int(native_id)]
+        )
+        with conn.transaction():
+            conn.execute(ADD, {"queue": queue, "kind": kind, "arguments": retried(data), "due_in": wait, "count": 1})
+            self.complete(conn, native_id)
+
+    def mark_recurring(self, conn: Conn, native_id: str, at: float) -> None:
+        """Make a new job the run of a recurring job at this time. Raises `UniqueViolation` if there is one already."""
+        conn.execute(MARK_RECURRING, [at, int(native_id)])
 
     def rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
         found: list[dict[str, Any]] = []
