@@ -438,6 +438,8 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, cutover_status: Cut
     measured = "" if cutover_status.measured_share is None else f" (measured: about {cutover_status.measured_share} %)"
     click.echo(f"cut-over {name}: relays take {state.share} %{measured} since {utc(state.changed_at)}{finished_text}")
     rate = "" if native.per_second is None else f"; {native.per_second:.2f} new per second"
+    # The rate comes from the ledger, which ends with the cut-over.
+    delivery_rate = "" if state.finished_at else f"; {outbox.per_second:.2f} delivered per second in the last minute"
     click.echo(
         f"jobs table {table}: {native.due:,} due, {native.scheduled:,} scheduled, {native.retrying:,} retrying, "
         f"{native.running:,} running, {native.failed:,} failed; oldest {age(native.oldest_seconds)}{rate}"
@@ -445,8 +447,8 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, cutover_status: Cut
     click.echo(
         f"relay, sink {sink}: {outbox.waiting:,} waiting (ahead = {adoption.ahead:,}), "
         f"{outbox.failed_before:,} of them failed before, "
-        f"{outbox.dead:,} dead; oldest {age(outbox.oldest_seconds)}; {outbox.can_return:,} can be rolled back; "
-        f"{outbox.per_second:.2f} delivered per second in the last minute"
+        f"{outbox.dead:,} dead; oldest {age(outbox.oldest_seconds)}; {outbox.can_return:,} can be rolled back"
+        f"{delivery_rate}"
     )
     if outbox.shared_rate is not None:
         cause = "the rollout percentage is below 100" if state.share < 100 else "they may still run"

@@ -64,7 +64,7 @@ class RelayCounts(NamedTuple):
     """The number of waiting messages that a rollback without `--force` would restore."""
     dead: int
     per_second: float
-    """Messages delivered per second during the last minute."""
+    """Messages delivered per second during the last minute. Deliveries after the finish are not counted."""
     to_copy: int
     """The number of new native jobs that have no shadow copy yet."""
     shared_rate: int | None
@@ -97,7 +97,7 @@ class NativeSession(NamedTuple):
 
 
 class Leaks(NamedTuple):
-    """GapEvidence that clients other than relays still use the native table."""
+    """Evidence that clients other than relays still use the native table."""
 
     sessions: list[NativeSession]
     """The clients seen. Relays only sample `pg_stat_activity`, so a client that connects briefly may be missed."""
@@ -207,7 +207,9 @@ def read_status(
         count_messages(database, adoption),
         read_ramp(database, adoption.name),
     )
-    if is_running and (per_second := inserts_per_second(database, adoption)) is not None:
+    if not is_running:
+        native = native._replace(per_second=None)
+    elif (per_second := inserts_per_second(database, adoption)) is not None:
         native = native._replace(per_second=per_second)
     measured = gap = None
     if state.share and is_running:

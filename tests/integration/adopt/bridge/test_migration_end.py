@@ -59,6 +59,7 @@ def test_the_broker_keeps_its_jobs_beside_a_remaining_worker(team, sidekiq, redi
         wait_until(lambda: len(jobs(redis_client)) == 20, timeout=60)
     assert team.sql("select 1 from relay.ledger union all select 1 from relay.moves") == []
     assert not {"cutover_trigger_unused", "cutover_head_start_lost"} & team.findings().keys()
+    assert "per second" not in team.relay("cutover", "status", table), "rates are not measured any more"
     assert team.sql(IS_READY) == [], "a relay that stops leaves new jobs to the worker"
 
 
