@@ -115,8 +115,8 @@ class KafkaOptions(SinkOptions):
     """
     consumer_groups: tuple[str, ...] = ()
     """The consumer groups of the sink's topic, which must be the same for all messages. A hand-over away from this
-    sink waits until they have committed its messages, a window limits their lag, and `relay trace` shows their
-    progress.
+    sink waits until they have committed its messages, a window limits their lag, a cut-over checks that they have run,
+    and `relay trace` shows their progress.
     """
     schema_registry: RegistryOptions | None = None
     """The registry whose schemas encode JSON payloads as Avro, Protobuf or JSON Schema."""

@@ -60,8 +60,8 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
     consumer_groups: tuple[str, ...] = ()
     """The consumer groups that must acknowledge this sink's messages before a hand-over moves keys away from it.
 
-    A window measures the slowest of them; if there are none, the slowest of all groups. The sink must have a single
-    stream.
+    A window measures the slowest of them; if there are none, the slowest of all groups. A cut-over checks that they
+    have run. The sink must have a single stream.
     """
 
     @field_validator("stream")
