@@ -197,6 +197,10 @@ class Tracker(ABC):
         """Return the consumer groups that should read `destination`, but of whose consumers the broker has no trace."""
         return ()
 
+    def dead_letters(self, destination: str) -> int:
+        """Return the number of failed messages, of any producer, that the broker counts but does not identify."""
+        return 0
+
     def gone(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[SentJob]:
         """Return the jobs that the broker will not give to a consumer again. This is rarely called, and may be slow."""
         return ()

@@ -33,8 +33,8 @@ from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, replay_of
 
 FAILED_PAGE_SIZE = 500
 """The number of failed jobs that one request reads."""
-RETRY_PATTERN = '*"exception_executions":{"*'
-"""Matches the Active Jobs that `retry_on` has enqueued, so that Redis returns no other scheduled jobs."""
+RETRY_PATTERN = '*"exception_executions":*{"*'
+"""Matches the Active Jobs that `retry_on` has enqueued, also with the spaces that `jsonb` adds."""
 
 
 def _check_queue(queue: Template) -> Template:
@@ -172,7 +172,9 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
 
     def receipt(self, message: Message, plan: Plan) -> Receipt:
         # Nothing reads a job back from Sidekiq, so the digest is free to identify an Active Job across its retries.
-        if plan.ledger and (job_digest := id_digest(self._data_of(message))) is not None:
+        # A shadow copy has the `job_id` of its original, whose retries have nothing to do with Sidekiq.
+        is_moved = plan.ledger and SHADOW not in message.headers
+        if is_moved and (job_digest := id_digest(self._data_of(message))) is not None:
             return Receipt(plan.destination(message.id), job_digest, self.job_id(message))
         return super().receipt(message, plan)
 

@@ -81,8 +81,10 @@ class StreamTracker(Tracker):
 
     def absent_groups(self, destination: str) -> Sequence[str]:
         groups = self._read_groups(destination)
-        # Redis lists a consumer until somebody deletes it, even if its process has ended.
-        used_names = [name for name, group in groups.items() if group[b"consumers"]]
+        # A consumer may delete itself when it stops, so the group's position counts as a trace too.
+        used_names = [
+            name for name, group in groups.items() if group[b"consumers"] or group[b"last-delivered-id"] != b"0-0"
+        ]
         if self._groups:
             return [name for name in self._groups if name not in used_names]
         return [] if used_names else list(groups)

@@ -97,6 +97,9 @@ class SqsTracker(Tracker):
                 results.append(_UNCOUNTED if job.id <= note["uncounted_upto"] else FINISHED)
         return results
 
+    def dead_letters(self, destination: str) -> int:
+        return self._count(destination).dead
+
     def _update_note(self, queue: str) -> None:
         note, counts = self._notes[queue], self._count(queue)
         if counts.dead < note["dead"]:
@@ -109,13 +112,13 @@ class SqsTracker(Tracker):
         if queue not in self._counts:
             try:
                 # Count the queue before its dead-letter queue, so that a message that moves meanwhile is not missed.
-                counts, dead_counts = self._client().counts(queue), self._dead_letters(queue)
+                counts, dead_counts = self._client().counts(queue), self._read_dead_letters(queue)
             except AwsError as error:
                 raise SinkUnavailable(str(error), unknown=False) from error
             self._counts[queue] = _Counts(counts.visible + counts.in_flight, counts.delayed, *dead_counts)
         return self._counts[queue]
 
-    def _dead_letters(self, queue: str) -> tuple[int, int]:
+    def _read_dead_letters(self, queue: str) -> tuple[int, int]:
         """Return the number of all messages in the queue's dead-letter queue, and of those in flight."""
         client = self._client()
         url = client.destination(queue).address

@@ -22,7 +22,7 @@ import psycopg
 from psycopg import errors as pg
 from psycopg.sql import SQL, Composable, Identifier, Literal
 
-from relay.adopt.cutover import delays, producers, reservations
+from relay.adopt.cutover import delays, producers, reservations, stranded
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.sql_text import code_tokens
 from relay.adopt.libraries.table import Table
@@ -310,6 +310,13 @@ def drop_unused(database: Database, table: str, on_notice: NoticeCallback) -> No
     If that fails, `on_notice` gets a warning and the SQL to run.
     """
     for name, schema in database.query(statement("adopt/cutover/head_start/of_former_adoptions"), {"table": table}):
+        # The trigger also returns reserved jobs, whose rows look finished.
+        if name in stranded.adoptions_with_jobs(database):
+            on_notice(
+                f'Warning: jobs of "{name}" that have not run are left in relay.reserved_jobs, so the trigger stays. '
+                f"With the previous configuration, run: relay cutover recover {name}"
+            )
+            continue
         drop = SQL(statement("adopt/cutover/head_start/drop")).format(
             function=Identifier(schema, f"relay_head_start_{name}"),
             gate_function=Identifier(schema, f"relay_gate_{name}"),

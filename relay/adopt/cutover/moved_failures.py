@@ -5,7 +5,6 @@ Active Job retries a job by enqueuing a new one, in the broker or in the native 
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -18,6 +17,7 @@ from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from sinks.shared.active_job import id_digest, retried_error
 from sinks.window import Failure
+from sinks.wire import is_shadow_destination
 
 
 class MovedFailure(NamedTuple):
@@ -25,8 +25,6 @@ class MovedFailure(NamedTuple):
 
     kind: str
     error: str
-    at: float
-    """The time of its last delivery, in seconds since 1970."""
     moves: int = 1
     """The number of its deliveries. A retry that returns to the native table is moved again."""
 
@@ -35,7 +33,7 @@ class _Delivery(NamedTuple):
     kind: str
     position: str | None
     digest: int
-    at: float
+    destination: str | None
 
 
 def failures_in_table(adoption: AdoptionSettings, rows: Iterable[dict[str, Any]]) -> Iterator[Failure]:
@@ -62,17 +60,16 @@ def of_moved_jobs(
     jobs: dict[object, MovedFailure] = {}
     for index, failure in enumerate(failures):
         if failure.position is None:
-            jobs["unmatched", index] = MovedFailure(failure.kind, failure.error, math.inf)
+            jobs["unmatched", index] = MovedFailure(failure.kind, failure.error)
             continue
         own_delivery = by_position.get(failure.position)
         # A job that has moved while it was scheduled may have failed only in the native workers.
         if own_delivery and not failure.has_run and len(by_digest[failure.digest]) < 2:
             continue
         if deliveries := by_digest[failure.digest]:
-            last = deliveries[-1]
-            jobs[failure.digest] = MovedFailure(last.kind, failure.error, last.at, len(deliveries))
+            jobs[failure.digest] = MovedFailure(deliveries[-1].kind, failure.error, len(deliveries))
         elif own_delivery:
-            jobs[failure.position] = MovedFailure(own_delivery.kind, failure.error, own_delivery.at)
+            jobs[failure.position] = MovedFailure(own_delivery.kind, failure.error)
     return list(jobs.values())
 
 
@@ -89,4 +86,5 @@ def _read_deliveries(
         "positions": [failure.position for failure in failures if failure.position and failure.position.isprintable()],
         "digests": [failure.digest for failure in failures if failure.digest is not None],
     }
-    return [_Delivery(*row) for row in database.query(statement("adopt/cutover/status/deliveries_of"), params)]
+    deliveries = map(_Delivery._make, database.query(statement("adopt/cutover/status/deliveries_of"), params))
+    return [delivery for delivery in deliveries if not is_shadow_destination(delivery.destination)]

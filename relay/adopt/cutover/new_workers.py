@@ -26,6 +26,7 @@ from relay.runtime.terminal import counted
 from sinks.base import BadOption, SinkUnavailable
 from sinks.receipts import Tracked, Tracker
 from sinks.window import KeepsFailures, KnowsWorkers
+from sinks.wire import is_shadow_destination
 
 SAMPLE_JOBS: Final = 1000
 """The number of waiting jobs that are examined."""
@@ -101,6 +102,7 @@ class _Check:
         self._deliveries = self._read_deliveries()
         self._now = database_now(database)
         self._since = min((row.first_at for row in self._deliveries), default=self._now) - ROUNDING_S
+        self._recent_since = max(self._since, self._now - RECENT_S)
 
     def of_workers(self, broker: KnowsWorkers) -> Iterator[Concern]:
         """Yield the unread queues and the failing kinds of a broker in which workers register."""
@@ -111,27 +113,36 @@ class _Check:
             yield Concern(text, queue.jobs > 0 and not queue.may_be_scaled_down)
         if isinstance(broker, KeepsFailures) and not broker.keeps_failures():
             yield Concern("failures are not checked, because jobs without retries leave no trace", blocks=False)
-        if self._deliveries:
-            failures = [
-                *failures_in_table(self._adoption, waiting_jobs),
-                *broker.failures(self._since - CLOCK_MARGIN_S),
-            ]
-            yield from self._failing_kinds(of_moved_jobs(self._database, self._adoption, failures, self._since))
+        if not self._deliveries:
+            return
+        retries_in_table = list(failures_in_table(self._adoption, waiting_jobs))
+
+        def failures_since(since: float) -> list[MovedFailure]:
+            failures = [*retries_in_table, *broker.failures(since - CLOCK_MARGIN_S)]
+            return of_moved_jobs(self._database, self._adoption, failures, since)
+
+        if failures := failures_since(self._since):
+            is_all_recent = self._recent_since == self._since
+            yield from self._failing_kinds(failures, failures if is_all_recent else failures_since(self._recent_since))
 
     def of_results(self, tracker: Tracker, sole_destination: str | None) -> Iterator[Concern]:
         """Yield the absent groups, the failing kinds and the late jobs of a broker that shows each job's result."""
-        jobs = MovedJobs(self._database, self._adoption.name, self._sink.name, self._since)
+        jobs = MovedJobs(self._database, self._adoption.name, self._sink.name, self._since, skips_shadows=True)
         jobs.read(tracker, self._now, self._now)
-        unfinished = list(jobs.unfinished.values())
         absent_groups = list(self._absent_groups(tracker, sole_destination, jobs))
         yield from absent_groups
-        failures = [
-            MovedFailure(job.kind, job.result.detail, job.at) for job in unfinished if job.result.state == "failed"
-        ]
-        yield from self._failing_kinds(failures)
+        failed_jobs = [job for job in jobs.unfinished.values() if job.result.state == "failed"]
+        yield from self._failing_kinds(
+            [MovedFailure(job.kind, job.result.detail) for job in failed_jobs],
+            [MovedFailure(job.kind, job.result.detail) for job in failed_jobs if job.at >= self._recent_since],
+        )
+        for destination in self._destinations(sole_destination):
+            if count := tracker.dead_letters(destination):
+                text = f'the dead-letter queue of "{destination}" has {counted(count, "message")}'
+                yield Concern(f"{text}. The relay cannot tell if they are moved jobs, so check them", blocks=False)
         if absent_groups:
             return
-        if tracker.recorder and not (failures or jobs.finished):
+        if tracker.recorder and not (failed_jobs or jobs.finished):
             yield not_checked(f"no result was recorded yet. The workers must load {tracker.recorder}")
         elif not self._deliveries:
             # This raises the reason if no consumer can be seen.
@@ -139,14 +150,14 @@ class _Check:
         else:
             yield from self._late_jobs(jobs)
 
+    def _destinations(self, sole_destination: str | None) -> list[str]:
+        return sorted(filter(None, {sole_destination, *(row.destination for row in self._deliveries)}))
+
     def _absent_groups(self, tracker: Tracker, sole_destination: str | None, jobs: MovedJobs) -> Iterator[Concern]:
-        delivered = Counter[str | None]()
-        for row in self._deliveries:
-            delivered[row.destination] += row.jobs
         unfinished = Counter(job.destination for job in jobs.unfinished.values())
-        for destination in sorted(filter(None, {sole_destination, *delivered})):
+        for destination in self._destinations(sole_destination):
             # A finished job shows that the consumers have run, even if they have since left their group.
-            if unfinished[destination] < delivered[destination]:
+            if destination in jobs.destinations_with_finished:
                 continue
             for group in tracker.absent_groups(destination):
                 unread_jobs = counted(unfinished[destination], "moved job")
@@ -162,21 +173,24 @@ class _Check:
             )
             yield Concern(text, blocks=False)
 
-    def _failing_kinds(self, failures: Collection[MovedFailure]) -> Iterator[Concern]:
+    def _failing_kinds(
+        self, failures: Collection[MovedFailure], recent_failures: Collection[MovedFailure]
+    ) -> Iterator[Concern]:
         """Yield a concern for each kind with failures. Earlier successes must not hide one that has begun to fail."""
         recent_deliveries = self._read_deliveries(RECENT_S) if failures else []
         for kind in dict.fromkeys(failure.kind for failure in failures):
             failures_of_kind = [failure for failure in failures if failure.kind == kind]
-            recent_failures = [failure for failure in failures_of_kind if failure.at >= self._now - RECENT_S]
-            recent = _failure_concern(kind, recent_failures, recent_deliveries)
-            if recent and recent.blocks and len(recent_failures) >= RECENT_FAILURES:
+            recent_of_kind = [failure for failure in recent_failures if failure.kind == kind]
+            recent = _failure_concern(kind, recent_of_kind, recent_deliveries)
+            if recent and recent.blocks and len(recent_of_kind) >= RECENT_FAILURES:
                 yield recent
             elif concern := _failure_concern(kind, failures_of_kind, self._deliveries):
                 yield concern
 
     def _read_deliveries(self, max_age_s: float | None = None) -> list[Deliveries]:
         params = {"adoption": self._adoption.name, "sink": self._sink.name, "limit": self._limit, "max_age": max_age_s}
-        return [Deliveries(*row) for row in self._database.query(statement("adopt/cutover/status/delivered"), params)]
+        rows = map(Deliveries._make, self._database.query(statement("adopt/cutover/status/delivered"), params))
+        return [row for row in rows if not is_shadow_destination(row.destination)]
 
 
 def _failure_concern(kind: str, failures: Sequence[MovedFailure], deliveries: Sequence[Deliveries]) -> Concern | None:

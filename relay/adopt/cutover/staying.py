@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+from psycopg import Connection
+from psycopg.sql import SQL, Composable
 
 from relay.adopt.cutover.steps import read_state
 from relay.adopt.cutover.stranded import Fault
-from relay.adopt.inventory.backlog import count_backlog, workers_take_rows
-from relay.adopt.inventory.report import count_jobs, read_skipped
+from relay.adopt.inventory.backlog import WATCH_INTERVAL_S, WATCH_S
+from relay.adopt.inventory.report import count_jobs
+from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.table_locks import begin_reading
+from relay.adopt.library import Library
+from relay.adopt.polling.reading import LenientText
+from relay.adopt.polling.skipped import SAMPLE, sampled, skipped_rows
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -26,23 +35,31 @@ class LateJobs(NamedTuple):
     """True if a native worker is alive. It may be busy, or may not listen to the jobs' queues."""
 
 
+class _DueJob(NamedTuple):
+    id: str
+    kind: str | None
+    due_s: float
+    """The seconds for which the job has been due; 0 if the table does not record that."""
+
+
 def late_jobs(
     database: Database, adoption: AdoptionSettings, sink: SinkSettings | None = None, max_age_s: float = 0.0
 ) -> LateJobs | None:
-    """Describe the due jobs if some cannot move, and the oldest is late. None if this role cannot read the table."""
+    """Describe the due jobs that cannot move, if the oldest is late. None if this role cannot read the table."""
     state = read_state(database, adoption.name) if adoption.workers_remain else None
     if state is None or state.share < 100:
         return None
+    late_s = max(max_age_s, LATE_S)
     with suppress(ActionRequired):
-        backlog = count_backlog(database, adoption, 100, with_staying=True)
-        age_s = backlog.oldest_seconds or 0.0
-        if age_s <= max(max_age_s, LATE_S) or not (skipped := read_skipped(database, adoption, sink)):
+        jobs = _read_staying(database, adoption, sink, late_s)
+        oldest = max(jobs, key=lambda job: job.due_s, default=None)
+        if oldest is None or oldest.due_s <= late_s:
             return None
         text = (
-            f"the jobs table has {counted(backlog.rows, 'due job')}, the oldest for {age_s:,.0f} seconds. Jobs such as "
-            f"{skipped[0].kind} cannot move"
+            f"the jobs table has {counted(len(jobs), 'due job')} that cannot move. The oldest, of {oldest.kind}, has "
+            f"been due for {oldest.due_s:,.0f} seconds"
         )
-        if _has_worker(database, adoption):
+        if _has_worker(database, adoption) or _is_any_taken(database, adoption, {job.id for job in jobs}):
             return LateJobs(f"{text}, so check that an existing worker listens to their queues", has_worker=True)
         return LateJobs(f"{text}, and no existing worker runs them", has_worker=False)
     return None
@@ -56,13 +73,65 @@ def fault(database: Database, adoption: AdoptionSettings, max_age_s: float = 0.0
     return Fault("cutover_jobs_unattended", f"{late.text}; start one, and see", f"relay cutover status {adoption.name}")
 
 
+def _read_staying(
+    database: Database, adoption: AdoptionSettings, sink: SinkSettings | None, late_s: float
+) -> list[_DueJob]:
+    """Return the due jobs that cannot move. Reading bodies is slow, so they are examined only if a job is late."""
+    with database.transaction() as conn:
+        begin_reading(conn, adoption.adapter)
+        table_checks.check(conn, adoption, thorough=False)
+        jobs = read_left_out(conn, adoption)
+        ordinary_jobs = _read_due(conn, adoption)
+        if any(job.due_s > late_s for job in ordinary_jobs):
+            pages = sampled(conn, adoption, SAMPLE)
+            skipped_ids = {row["id"] for row, _ in skipped_rows(conn, adoption, sink, pages)}
+            jobs += [job for job in ordinary_jobs if job.id in skipped_ids]
+    return jobs
+
+
+def read_left_out(conn: Connection[Any], adoption: AdoptionSettings) -> list[_DueJob]:
+    """Return the due jobs that `sample` leaves out, because they depend on a feature of their library."""
+    opposite = _opposite_condition(adoption.adapter)
+    return _read_due(conn, adoption, **opposite) if opposite else []
+
+
+def _opposite_condition(library: Library) -> dict[str, Composable]:
+    """Return the placeholder with which a built-in library's `sample` leaves jobs out, with its opposite value."""
+    names = library.names() if library.statements is None and library.has("skipped") else {}
+    for name in ("ordinary", "free"):
+        if name in names:
+            return {name: SQL(statement("adopt/cutover/staying/unless")).format(condition=names[name])}
+    if "reason" in names:
+        return {"reason": SQL(statement("adopt/cutover/staying/unless_reason")).format(reason=names["reason"])}
+    return {}
+
+
+def _read_due(conn: Connection[Any], adoption: AdoptionSettings, **overrides: Composable) -> list[_DueJob]:
+    library = adoption.adapter
+    query = SQL(statement("adopt/cutover/staying/due")).format(sample=library.statement("sample", **overrides))
+    params = {**library.values(), **adoption.filters, "limit": SAMPLE, "copying": False}
+    cursor = conn.cursor()
+    cursor.adapters.register_loader("text", LenientText)
+    return [_DueJob(*row) for row in cursor.execute(query, params)]
+
+
 def _has_worker(database: Database, adoption: AdoptionSettings) -> bool:
     library = adoption.adapter
-    if library.has("workers"):
+    if not library.has("workers"):
+        return any(count.running for count in count_jobs(database, adoption))
+    with database.transaction() as conn:
+        begin_reading(conn, library)
+        return conn.execute(library.statement("workers"), library.values()).fetchone() is not None
+
+
+def _is_any_taken(database: Database, adoption: AdoptionSettings, job_ids: set[str]) -> bool:
+    """Return whether one of the jobs leaves within `WATCH_S`. Some libraries show a worker only while it has a job."""
+    deadline = time.monotonic() + WATCH_S
+    while time.monotonic() < deadline:
+        time.sleep(WATCH_INTERVAL_S)
         with database.transaction() as conn:
-            begin_reading(conn, library)
-            is_seen = conn.execute(library.statement("workers"), library.values()).fetchone() is not None
-    else:
-        is_seen = any(count.running for count in count_jobs(database, adoption))
-    # Some libraries show a worker only while it holds a job.
-    return is_seen or workers_take_rows(database, adoption, 0, with_staying=True)
+            begin_reading(conn, adoption.adapter)
+            due_ids = {job.id for job in (*read_left_out(conn, adoption), *_read_due(conn, adoption))}
+        if job_ids - due_ids:
+            return True
+    return False

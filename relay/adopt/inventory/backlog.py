@@ -76,7 +76,6 @@ def count_backlog(
     *,
     earlier: Backlog | None = None,
     is_checked: bool = False,
-    with_staying: bool = False,
 ) -> Backlog:
     """Count the adoption's backlog, without the ids `left_out`. Raises `ActionRequired` if the table cannot be read.
 
@@ -84,7 +83,6 @@ def count_backlog(
         tracked: the ids of rows to look for.
         earlier: the count to compare with for `have_native_rows_moved`.
         is_checked: the adapter is known to match its tables.
-        with_staying: also count the jobs that depend on a feature of the library.
     """
     adapter = adoption.adapter
     with database.transaction() as conn:
@@ -96,7 +94,7 @@ def count_backlog(
                 conn.execute(statement("adopt/inventory/report/prefer_index"))
             sample = adapter.due_sample()
         else:
-            sample = adapter.sample_with_staying() if with_staying else adapter.statement("sample")
+            sample = adapter.statement("sample")
         query = SQL(statement("adopt/inventory/report/backlog")).format(sample=sample)
         params = {"limit": MOST_COUNTED, "share": share, "left_out": list(left_out), "tracked": list(tracked)}
         params |= {"copying": False, "scheduled": False, "head_start": 0}
@@ -306,7 +304,7 @@ def _count_table(
     if was_complete and share < 100:
         with suppress(RelayError):
             table.returned_rows, table.returned_seconds, *_ = count_backlog(database, adoption, 100)
-            if table.lacks_workers(max_age) and workers_take_rows(database, adoption, share):
+            if table.lacks_workers(max_age) and _workers_take_rows(database, adoption, share):
                 table.workers_idle_seconds = 0.0
     if not share:
         return table if table.returned_rows else None
@@ -332,15 +330,13 @@ def _count_table(
     return _with_count(table, backlog, table.problem if backlog.rows or has_relays else None)
 
 
-def workers_take_rows(
-    database: Database, adoption: AdoptionSettings, share: int, *, with_staying: bool = False
-) -> bool:
+def _workers_take_rows(database: Database, adoption: AdoptionSettings, share: int) -> bool:
     """Return whether the rows outside the share are seen to move within `WATCH_S`."""
-    backlog = count_backlog(database, adoption, share, with_staying=with_staying)
+    backlog = count_backlog(database, adoption, share)
     deadline = time.monotonic() + WATCH_S
     while backlog.native_rows and time.monotonic() < deadline:
         time.sleep(WATCH_INTERVAL_S)
-        backlog = count_backlog(database, adoption, share, earlier=backlog, is_checked=True, with_staying=with_staying)
+        backlog = count_backlog(database, adoption, share, earlier=backlog, is_checked=True)
         if backlog.have_native_rows_moved:
             return True
     return False

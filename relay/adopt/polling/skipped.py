@@ -110,13 +110,24 @@ def list_skipped(
         cursor.adapters.register_loader("text", LenientText)
         for row in cursor.execute(library.statement("skipped"), {**library.values(), **adoption.filters}):
             count(row["kind"], row["reason"], row["jobs"], str(row["example"]), 0)
+    for row, reason in skipped_rows(conn, adoption, sink, pages):
+        count(row["kind"], reason, 1, row["id"], row["run_at"] is None)
+    return sorted(groups.values(), key=lambda group: -group.jobs)
+
+
+def skipped_rows(
+    conn: psycopg.Connection[Any],
+    adoption: AdoptionSettings,
+    sink: SinkSettings | None,
+    pages: Iterable[Sequence[dict[str, Any]]],
+) -> Iterator[tuple[dict[str, Any], str]]:
+    """Yield each row of `pages` that fails a check, with the reason. The arguments are as for `list_skipped`."""
     limits = SinkLimits(sink)
     for page in pages:
         metadata = read_metadata(conn, adoption, [row["id"] for row in page] if adoption.stay_if else [])
         for row in page:
             if reason := _skip_reason(adoption, limits, row, metadata.get(row["id"])):
-                count(row["kind"], reason, 1, row["id"], row["run_at"] is None)
-    return sorted(groups.values(), key=lambda group: -group.jobs)
+                yield row, reason
 
 
 def _skip_reason(

@@ -73,4 +73,8 @@ def needs_consumer_group(sink: SinkSettings) -> bool:
 def ask_for_consumer_group(topic: str) -> str:
     """Return the group that the user enters; an empty text if there is none."""
     question = f'\nWhich consumer group runs the jobs in "{topic}"? The migration then checks it. Enter skips this.'
-    return str(click.prompt(question, default="", show_default=False, prompt_suffix="\n> ", err=True)).strip()
+    answer = "y"
+    # The questions around this one take yes or no, so such an answer is not meant as a name.
+    while answer.lower() in ("y", "yes"):
+        answer = click.prompt(question, default="", show_default=False, prompt_suffix="\n> ", err=True).strip()
+    return "" if answer.lower() in ("n", "no") else answer

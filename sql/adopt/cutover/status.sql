@@ -126,7 +126,7 @@ select l.kind, l.destination, count(*), extract(epoch from min(l.at))::float8
 
 -- name: deliveries_of
 -- The deliveries that have one of these positions or digests, the oldest first.
-select l.kind, l.position, l.digest, extract(epoch from l.at)::float8
+select l.kind, l.position, l.digest, l.destination
   from relay.ledger l
  where l.adoption = %(adoption)s and l.sink = %(sink)s and l.at >= to_timestamp(%(since)s)
    and (l.position in (select unnest(%(positions)s::text[])) or l.digest in (select unnest(%(digests)s::bigint[])))

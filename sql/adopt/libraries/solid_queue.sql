@@ -101,8 +101,10 @@ select j.id, j.queue_name, j.priority, j.scheduled_at {zone_scheduled_at} {zone_
    and j.scheduled_at operator(pg_catalog.>) (pg_catalog.now() {zone_scheduled_at})
 
 -- name: sample
+-- A job that the dispatcher has made ready keeps its time, so that it does not look due since its creation.
 select j.id::text as id, j.queue_name::text as queue, j.class_name::text as kind, j.arguments as body, null::text as key,
-       s.scheduled_at {zone_scheduled_scheduled_at} as run_at,
+       case when r.job_id is not null and j.scheduled_at > j.created_at and not %(copying)s then least(j.scheduled_at {zone_scheduled_at}, now())
+            else s.scheduled_at {zone_scheduled_scheduled_at} end as run_at,
        coalesce(substring(j.arguments from '"executions":\s*(\d{{1,9}})')::integer, 0) as attempts,
        null::integer as max_attempts, j.priority,
        null::text as headers, extract(epoch from now() - j.created_at {zone_created_at})::float8 as age

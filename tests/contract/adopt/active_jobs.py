@@ -13,6 +13,7 @@ from psycopg.rows import dict_row
 from psycopg.sql import SQL, Identifier
 
 from relay.adopt.cutover.rollback import restore
+from relay.adopt.cutover.staying import read_left_out
 from relay.adopt.libraries.table_checks import problems
 from relay.adopt.library import SKIPPED
 from relay.adopt.polling.conversion import MoveMode
@@ -47,6 +48,9 @@ class RubyChecks(RubySide):
         assert sum(self.waiting(conn)) == len(ordinary)
         for copying in (False, True):
             assert sorted(row["id"] for row in self.read(conn, "sample", copying=copying)) == sorted(ordinary)
+        adoption = self.adoption()
+        assert problems(conn, adoption.adapter) == []
+        assert {job.id for job in read_left_out(conn, adoption)} <= staying.keys()
         before = [self.rows(conn, native_id) for native_id in staying]
         with self.mover(url, scheduled="now", otherwise="raw") as mover:
             self.move_all(mover)

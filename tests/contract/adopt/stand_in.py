@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 import psycopg
 
 from relay.adopt.cutover.rollback import restore
+from relay.adopt.cutover.staying import read_left_out
 from relay.adopt.libraries.table_checks import problems
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.table_transfer import move
@@ -94,6 +95,12 @@ class Described(LibraryContract):
         assert sum(row["jobs"] for row in skipped) == sum(reasons.values())
         assert sum(row["due"] + row["scheduled"] for row in self._statement(conn, "inventory")) == ordinary
         sampled = sorted(row["id"] for row in self._statement(conn, "sample"))
+        adoption = self.adoption()
+        assert problems(conn, adoption.adapter) == []
+        left_out = {job.id for job in read_left_out(conn, adoption)}
+        assert left_out.isdisjoint(sampled)
+        # Celery's jobs without a timestamp have no age.
+        assert bool(left_out) == (self.library.name != "celery")
         with self.mover(url, scheduled="now") as mover:
             self.move_all(mover)
         assert (len(sampled), sampled) == (ordinary, sorted(self.ids(conn)))

@@ -12,6 +12,7 @@ from uuid import UUID
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from sinks.receipts import JobResult, SentJob, Tracker
+from sinks.wire import is_shadow_destination
 
 PAGE_JOBS: Final = 20_000
 """The number of the ledger's rows that one statement reads."""
@@ -51,7 +52,10 @@ class MovedJobs:
     since 1970.
     """
 
-    def __init__(self, database: Database, adoption: str, sink: str, since: float) -> None:
+    def __init__(
+        self, database: Database, adoption: str, sink: str, since: float, *, skips_shadows: bool = False
+    ) -> None:
+        self._skips_shadows = skips_shadows
         self._database, self._params = database, {"adoption": adoption, "sink": sink, "jobs": PAGE_JOBS}
         self.since = self._read_upto = since
         self._seen: set[tuple[float, int]] = set()
@@ -59,6 +63,7 @@ class MovedJobs:
         self.delivered: Counter[int] = Counter()
         """The number of jobs by `MovedJob.step`."""
         self.finished: Counter[int] = Counter()
+        self.destinations_with_finished: set[str | None] = set()
         self.kinds: set[str] = set()
         self.last_at = 0.0
         """The time of the newest delivery."""
@@ -92,6 +97,8 @@ class MovedJobs:
                 self.unfinished.clear()
 
     def _add(self, job: MovedJob) -> None:
+        if self._skips_shadows and is_shadow_destination(job.destination):
+            return
         # A resent copy replaces the original job, and counts towards the original's step.
         if earlier_job := self.unfinished.pop(job.message_id, None):
             job.step = earlier_job.step
@@ -114,6 +121,7 @@ class MovedJobs:
                 job.result = failures[job.message_id]
             elif job.has_left_broker:
                 self.finished[job.step] += 1
+                self.destinations_with_finished.add(job.destination)
                 del self.unfinished[job.message_id]
             elif not job.position:
                 job.result = NO_RECEIPT

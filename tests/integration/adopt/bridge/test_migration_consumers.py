@@ -6,12 +6,15 @@ from contextlib import closing
 
 import pytest
 import redis
+import tomlkit
 from confluent_kafka import Consumer
 
 from tests.harness.facts import Facts
 from tests.harness.libraries.active_job import job_data
+from tests.harness.libraries.good_job import GoodJobSide
 from tests.harness.libraries.solid_queue import ADD, SolidQueueSide
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
+from tests.integration.adopt.cutover.test_ramp_proof import Queue
 from tests.servers.base import free_port, wait_until
 
 SOLID = "solid_queue_jobs"
@@ -99,7 +102,7 @@ def test_init_offers_to_record_the_consumer_group(team, to_kafka, table):
     terminal = team.dialogue(*options, table=table)
     while terminal.screen != Facts("consumer group"):
         terminal.answer("y")
-    terminal.answer("shop workers", "y")
+    terminal.answer("y", "shop workers", "y")
     assert tomllib.loads(team.file.read_text())["sinks"][table]["consumer_groups"] == ["shop workers"]
 
 
@@ -132,6 +135,107 @@ def test_a_streams_consumer_that_has_stopped_blocks_nobody(team, to_stream, redi
     else:
         redis_client.xgroup_create("work", "unused archive", "0")
     assert finish(team).returncode == 0
+
+
+def test_a_streams_group_that_has_read_before_blocks_nobody(team, to_stream, redis_client):
+    redis_client.xgroup_create("work", "shop", mkstream=True)
+    redis_client.xadd("work", {"earlier": "entry"})
+    redis_client.xreadgroup("shop", "worker", {"work": ">"}, noack=True)
+    redis_client.xgroup_delconsumer("work", "shop", "worker")
+    migrate(team, *to_stream('consumer_groups = ["shop"]'))
+    assert finish(team).returncode == 0
+
+
+def test_a_replay_is_no_sign_of_a_consumer(team, to_stream):
+    migrate(team, *to_stream('consumer_groups = ["shop"]\nhistory = "1d"'))
+    team.relay("replay", "--sink", "work", "--from", "1h", "--yes")
+    team.relay("run", "--drain")
+    assert (team.sql("select count(*) from relay.ledger"), finish(team).returncode) == ([(40,)], 3)
+
+
+def test_a_retry_from_a_jsonb_column_counts_while_sidekiq_schedules_it(team, sidekiq):
+    GoodJobSide().create(team.url)
+    assert team.init(*sidekiq, "--set=scheduled=now", "--set=sink.schedule=sidekiq", table="good_jobs")[0] == 0
+    team.relay("cutover", "set", "good_jobs", "100")
+    GoodJobSide().add(team.conn)
+    team.relay("run", "--drain")
+    team.sql("""
+        insert into good_jobs (id, queue_name, job_class, serialized_params, scheduled_at, created_at, updated_at)
+        select gen_random_uuid(), queue_name, job_class,
+               serialized_params || '{"exception_executions": {"[KeyError]": 1}}',
+               now() + interval '2 days', created_at, updated_at
+          from good_jobs
+    """)
+    team.relay("run", "--drain")
+    assert team.sql("select count(*) from relay.ledger") == [(2,)]
+    assert (Facts("1 job ... KeyError"), True) in concerns(team, "good_jobs")
+
+
+def test_nobody_has_to_read_shadow_copies(team, to_stream, redis_client):
+    redis_client.xgroup_create("work", "shop", mkstream=True)
+    team.sql(JOBS)
+    assert team.init("--migrate", "--accept=message", *to_stream('consumer_groups = ["shop"]'))[0] == 0
+    team.relay("cutover", "shadow", "jobs")
+    team.sql(ADD_JOBS)
+    for command in ("run --drain", "cutover shadow jobs --off", "cutover set jobs 100", "run --drain"):
+        team.relay(*command.split())
+    redis_client.xreadgroup("shop", "worker", {"work": ">"}, noack=True)
+    age_deliveries(team)
+    assert (redis_client.xlen("work-shadow"), concerns(team)) == (20, [])
+
+
+@pytest.mark.parametrize("mode", ["apart", "marked"])
+def test_the_retries_of_a_shadow_copys_original_block_nobody(team, redis_url, redis_client, mode):
+    jobs = ActiveJobs(team, redis_url, redis_client)
+    team.file.write_text(team.file.read_text().replace("auto_start = true", f'auto_start = true\nshadow = "{mode}"'))
+    team.relay("cutover", "set", SOLID, "0")
+    team.relay("cutover", "shadow", SOLID)
+    data = json.loads(job_data("Flaky"))
+    jobs.enqueue(data)
+    team.relay("run", "--drain")
+    team.relay("cutover", "shadow", SOLID, "--off")
+    jobs.enqueue({**data, "exception_executions": {"[KeyError]": 1}}, due_in=3600)
+    assert team.sql("select count(*) from relay.ledger") == [(1,)]
+    assert [text for text, _ in concerns(team, SOLID) if "KeyError" in text] == []
+
+
+def test_dead_letters_in_sqs_get_a_warning(team, elasticmq):
+    queue = Queue(elasticmq)
+    team.relay.configure(
+        tomlkit.dumps({"sinks": {"work": {"type": "sqs", "queue": queue.url, "client": elasticmq.client}}})
+    )
+    text = Facts("dead-letter queue ... 1 message")
+    assert migrate(team, "--sink=work", "--accept=sqs_dead_letter_policy") == text
+    result = finish(team)
+    assert (result.returncode, result.stderr) == (0, text)
+
+
+PLUG_IN = """
+import time
+from sinks.redis.stream import RedisStreamSink
+from sinks.window import FailedJob, KnowsWorkers
+
+class Sink(RedisStreamSink, KnowsWorkers):
+    def unread_queues(self, destinations):
+        return iter(())
+
+    def failed_relay_jobs(self, since):
+        return iter([FailedJob("Note", "KeyError")] * 12 * (since < time.time() - {age_s}))
+"""
+
+
+@pytest.mark.parametrize(("age_s", "blocks"), [(3 * 3600, False), (0, True)])
+def test_a_plug_ins_failures_are_recent_only_if_it_says_so(team, to_stream, tmp_path, age_s, blocks):
+    migrate(team, *to_stream())
+    team.sql("update relay.cutovers set started_at = started_at - interval '4 hours'")
+    team.sql(f"update relay.ledger set at = at - interval '4 hours'; {ADD_JOBS}")
+    team.relay("run", "--drain")
+    (metadata := tmp_path / "plug_in-1.dist-info").mkdir()
+    (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: plug-in\nVersion: 1\n")
+    (metadata / "entry_points.txt").write_text("[outbox_relay.sinks]\nmine = plug_in:Sink\n")
+    (tmp_path / "plug_in.py").write_text(PLUG_IN.format(age_s=age_s))
+    status = team.relay("cutover", "status", "jobs", "--json", PYTHONPATH=str(tmp_path), RELAY_SINKS__WORK__TYPE="mine")
+    assert json.loads(status)["new_workers"] == [{"text": Facts("12 jobs"), "blocks": blocks}]
 
 
 def test_a_stream_without_a_group_may_be_read_without_one(team, to_stream):

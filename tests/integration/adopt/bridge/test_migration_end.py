@@ -1,6 +1,8 @@
 """The end of a migration: workers that remain, jobs that nobody runs, and the steps on each library's page."""
 
 import re
+import signal
+from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import entry_points
 
 import pytest
@@ -109,6 +111,30 @@ def test_forgetting_the_table_drops_the_trigger(team, sidekiq):
     assert team.sql("select 1 from pg_proc where proname like 'relay%solid_queue_jobs'") == []
 
 
+def test_forgetting_the_table_keeps_the_trigger_while_it_has_reserved_jobs(team, sidekiq):
+    team.sql(JOBS)
+    assert team.init("--migrate", *sidekiq, REMAIN, "--set=head_start_by=reservation")[0] == 0
+    team.file.write_text(team.file.read_text().replace("auto_start = true", LONG_HEAD_START))
+    team.relay("cutover", "set", "jobs", "100")
+    team.relay("cutover", "finish", "jobs", RELAY_CUTOVER__JOBS__GATES__VERIFIED="0s")
+    with running(team.relay, "run") as process:
+        wait_until(lambda: team.sql(IS_READY), timeout=60)
+        process.send_signal(signal.SIGSTOP)
+        try:
+            team.sql("update relay.head_starts set ends = array[now() + interval '4 min']")
+            team.sql(ADD_JOBS)
+        finally:
+            process.kill()
+            process.wait()
+    assert team.sql("select count(*) from relay.reserved_jobs") == [(20,)]
+    team.sql("delete from relay.relays")
+    result = team.relay.run("adopt", "forget", "jobs")
+    assert (result.returncode, result.stderr) == (0, Facts("relay cutover recover jobs"))
+    assert "relay_head_start_jobs" in team.installed()[0]
+    team.relay("cutover", "recover", "jobs")
+    assert team.sql("select count(*) from jobs where finished_at is null") == [(20,)]
+
+
 def add_staying_job(migration, due_in):
     migration.side.add(migration.team.conn, due_in=due_in)
     migration.team.sql("update good_jobs set concurrency_key = 'k'")
@@ -124,6 +150,54 @@ def test_jobs_that_stay_need_a_worker(team, sidekiq):
     team.relay("status", "--check", "--max-age", "4h")
     assert migration.finish("--ignore-workers").returncode == 0
     assert team.relay.json("cutover", "status", "good_jobs")["new_workers"] == [{"text": text, "blocks": True}]
+
+
+@pytest.mark.parametrize("table", SIDES)
+def test_a_job_that_cannot_be_translated_needs_a_worker(team, sidekiq, table):
+    migration = Migration(team, sidekiq, table, REMAIN)
+    migration.side.poison(team.conn)
+    column = {"good_jobs": "scheduled_at", "que_jobs": "run_at", "solid_queue_jobs": "created_at"}[table]
+    team.sql(f"update {table} set {column} = now() - interval '2 days'")
+    migration.side.add(team.conn, due_in=-3 * 3600)
+    assert team.relay.run("status", "--check").stderr == Facts("1 due job ... no existing worker")
+
+
+@pytest.mark.parametrize("has_worker", [False, True])
+def test_only_a_staying_job_that_is_taken_shows_a_worker(team, sidekiq, has_worker):
+    migration = Migration(team, sidekiq, "good_jobs", REMAIN)
+    add_staying_job(migration, -3 * 3600)
+    ((first_id,),) = team.sql("select id from good_jobs")
+    with ThreadPoolExecutor() as pool:
+        status = pool.submit(team.relay.json, "cutover", "status", "good_jobs")
+
+        def replace_job():
+            with team.conn.transaction():
+                team.sql(f"delete from good_jobs where id <> '{first_id}'")
+                (new_id,) = migration.side.add(team.conn, due_in=-1)
+                team.sql(f"update good_jobs set concurrency_key = 'k' where id = '{new_id}' and {has_worker}")
+            return status.done()
+
+        wait_until(replace_job, timeout=120)
+    assert [concern["blocks"] for concern in status.result()["new_workers"] if "due" in concern["text"]] == [
+        not has_worker
+    ]
+
+
+def test_a_late_job_that_can_move_needs_no_worker(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs", REMAIN)
+    add_staying_job(migration, 24 * 3600)
+    migration.side.add(team.conn, due_in=-3 * 3600)
+    team.relay("pause", "good_jobs", "--reason", "maintenance")
+    team.relay("status", "--check")
+
+
+def test_a_job_that_solid_queue_has_just_dispatched_is_not_late(team, sidekiq):
+    migration = Migration(team, sidekiq, "solid_queue_jobs", REMAIN)
+    migration.side.add(team.conn)
+    team.sql("update solid_queue_jobs set concurrency_key = 'k', created_at = created_at - interval '1 day'")
+    team.relay("status", "--check")
+    team.sql("update solid_queue_jobs set scheduled_at = created_at")
+    assert team.relay.run("status", "--check").stderr == Facts("no existing worker")
 
 
 @pytest.mark.parametrize(("due_in", "has_worker"), [(-300, False), (3600, False), (-3 * 3600, True)])
@@ -155,6 +229,7 @@ def test_apply_keeps_a_cutover_whose_workers_were_stopped(team, sidekiq, share, 
         assert (result.returncode != 0, result.stderr == advice) == (is_refused, is_refused)
         team.relay("apply")
         team.relay(*apply, "--drop-cutover")
+        team.relay(*apply, OUTBOX_RELAY_APPLY_DROP_CUTOVER="true")
         team.relay("cutover", "rollback", "jobs", "--yes")
         team.relay(*apply)
     team.relay("cutover", "set", "jobs", "100")
@@ -197,7 +272,8 @@ def test_each_command_prints_the_lines_that_the_page_has_for_its_step(team, side
     status = team.relay("cutover", "status", table)
     outputs = [migration.init_output, migration.set_output, status, migration.finish().stdout]
     steps = [code_lines(library, anchor) for anchor in (FIRST_STEPS, FULL_SHARE_STEPS, LAST_STEPS)]
-    printed = [[lines <= set(map(str.strip, output.splitlines())) for lines in steps] for output in outputs]
+    steps[0] = steps[0] or {"including `solid_queue_recurring`"}  # Solid Queue's first step has no code.
+    printed = [[all(line in output for line in lines) for lines in steps] for output in outputs]
     assert printed == [[True, False, False], [False, True, False], [False, True, False], [False, False, True]]
     assert outputs[-1] == Facts("relay docs migrating/tutorial.md#move-recurring-jobs")
 
