@@ -121,6 +121,15 @@ def test_the_leader_is_a_worker_until_its_lease_ends(relay_database_url: str, ta
     assert "alive" in name
 
 
+@pytest.mark.parametrize(("side", "has_version"), [(TestOban, True), (PythonOban, False)])
+def test_only_oban_for_elixir_has_a_version(relay_database_url: str, side: type[Described], has_version: bool) -> None:
+    side().create(relay_database_url)
+    adapter = side().adoption().adapter
+    with psycopg.connect(relay_database_url) as conn:
+        assert problems(conn, adapter) == []
+    assert adapter.has("version") == has_version
+
+
 def test_an_elixir_database_needs_no_new_grant_once_oban_for_python_joins_it(relay_database_url: str) -> None:
     side = TestOban()
     side.create(relay_database_url)

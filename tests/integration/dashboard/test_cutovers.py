@@ -51,6 +51,16 @@ def test_no_page_suggests_that_the_consumers_were_checked(stage, started):
     assert words(vera.page("/cutovers")) == Facts("workers not checked ... relay cutover status jobs")
 
 
+def test_the_sink_of_a_bridge_is_served_even_after_a_cutover(stage, started):
+    served, database, _ = started
+    report = {"table": "public.jobs", "library": "table", "sink": "emails", "share": 100, "native_workers": "none"}
+    values = json.dumps({"emails": {"waits": None}}), json.dumps({"jobs": report})
+    stage.sql("insert into relay.relays (worker, sinks, adoptions) values ('a', %s, %s)", *values)
+    steps.set_share(database, "jobs", 100, step="set")
+    stage.store_figures()
+    assert words(served.user("vera").page("/")) != Facts("consumers are not checked")
+
+
 def test_the_plan_and_both_sides_are_shown(stage, started):
     served, database, adoption = started
     store_ramp(stage, "running")

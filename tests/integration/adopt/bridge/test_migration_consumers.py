@@ -106,6 +106,18 @@ def test_init_offers_to_record_the_consumer_group(team, to_kafka, table):
     assert tomllib.loads(team.file.read_text())["sinks"][table]["consumer_groups"] == ["shop workers"]
 
 
+def test_init_does_not_insist_on_a_consumer_group(team, to_kafka):
+    team.sql(JOBS)
+    options = ("--migrate", *to_kafka)
+    result = team.relay.run("init", "--table", "jobs", *options, '--set=sink.consumer_groups=["shop"]', "--dry-run")
+    assert (result.returncode, result.stderr == Facts("sink.consumer_groups")) == (0, False)
+    terminal = team.dialogue(*options)
+    while terminal.screen != Facts("consumer group"):
+        terminal.answer("y")
+    terminal.answer("", "y")
+    assert "consumer_groups" not in tomllib.loads(team.file.read_text())["sinks"]["jobs"]
+
+
 @pytest.fixture
 def to_stream(team, redis_url, redis_client):
     def options(more=""):
@@ -122,6 +134,21 @@ def test_a_streams_group_that_has_never_read_prevents_the_finish(team, to_stream
     assert migrate(team, *to_stream('consumer_groups = ["shop"]' if is_named else "")) == Facts("shop")
     result = finish(team)
     assert (result.returncode, result.stderr) == (3, Facts("shop ... 20"))
+
+
+def test_another_groups_consumer_does_not_stand_in_for_the_named_group(team, to_stream, redis_client):
+    for group in ("shop", "archive"):
+        redis_client.xgroup_create("work", group, mkstream=True)
+    migrate(team, *to_stream('consumer_groups = ["shop"]'))
+    redis_client.xreadgroup("archive", "worker", {"work": ">"})
+    assert concerns(team) == [(Facts("shop ... 20"), True)]
+
+
+def test_a_group_that_has_had_nothing_to_read_blocks_nobody(team, to_stream):
+    team.sql(JOBS)
+    assert team.init("--migrate", "--accept=message", *to_stream('consumer_groups = ["shop"]'))[0] == 0
+    team.relay("cutover", "set", "jobs", "100")
+    assert (concerns(team), finish(team).returncode) == ([(Facts("shop"), False)], 0)
 
 
 @pytest.mark.parametrize("has_left", [True, False])
@@ -277,7 +304,7 @@ class ActiveJobs:
 
     def enqueue(self, data, due_in=0):
         values = {"queue": "default", "kind": data["job_class"], "due_in": due_in, "count": 1}
-        self.team.conn.execute(ADD, {**values, "arguments": json.dumps(data)})
+        self.team.conn.execute(ADD, {**values, "arguments": json.dumps(data, separators=(",", ":"))})
 
     def move(self, kind, failures):
         for count in failures:
@@ -301,10 +328,15 @@ class ActiveJobs:
 
 
 @pytest.fixture
-def active_jobs(team, real_sidekiq, notes):
+def sidekiq_client(real_sidekiq, notes):
     with redis.Redis.from_url(real_sidekiq) as client:
-        yield ActiveJobs(team, real_sidekiq, client)
+        yield client
         client.delete("retry", "dead", "schedule", "enqueued")
+
+
+@pytest.fixture
+def active_jobs(team, real_sidekiq, sidekiq_client):
+    return ActiveJobs(team, real_sidekiq, sidekiq_client)
 
 
 @pytest.mark.parametrize(
@@ -317,6 +349,23 @@ def test_retries_in_sidekiq_count_as_failures_of_the_moved_job(team, active_jobs
     result = finish(team, name=SOLID)
     assert (result.returncode, result.stderr) == (3, Facts(f"20 jobs of {kind} ... ArgumentError ... 20 moved"))
     assert "secret" not in result.stderr
+
+
+def test_retries_are_found_among_many_scheduled_jobs(team, active_jobs):
+    active_jobs.client.zadd("schedule", {json.dumps({"jid": str(number)}): 2**32 for number in range(50_000)})
+    active_jobs.move("RetriedLaterActive", [9] * 20)
+    active_jobs.wait_for("schedule", 50_020)
+    assert concerns(team, SOLID) == [(Facts("20 jobs ... 20 moved"), True)]
+
+
+def test_retries_count_if_the_sink_has_made_the_active_job(team, real_sidekiq, sidekiq_client):
+    team.sql(JOBS)
+    assert team.init("--migrate", "--sidekiq", real_sidekiq, "--set=sink.active_job=true")[0] == 0
+    team.sql("insert into jobs (job_class, args) select 'RetriedLaterActive', '[9]' from generate_series(1, 20)")
+    team.relay("cutover", "set", "jobs", "100")
+    team.relay("run", "--drain")
+    wait_until(lambda: sidekiq_client.zcard("schedule") == 20, timeout=90)
+    assert concerns(team) == [(Facts("20 jobs ... ArgumentError ... 20 moved"), True)]
 
 
 def test_retries_that_return_to_the_table_count_as_one_job(team, active_jobs):
@@ -332,6 +381,19 @@ def test_a_retry_that_waits_in_the_table_is_a_failure(team, active_jobs):
     active_jobs.move("RetriedInTableActive", [9] * 20)
     active_jobs.return_retries(20, due_in=3600)
     assert concerns(team, SOLID) == [(Facts("20 jobs ... ArgumentError ... 20 moved"), True)]
+
+
+def test_a_retry_that_moves_while_scheduled_counts_only_if_it_failed_in_sidekiq(team, active_jobs):
+    for section, setting in ((f"[adopt.{SOLID}]", 'scheduled = "now"'), (f"[sinks.{SOLID}]", 'schedule = "sidekiq"')):
+        team.file.write_text(team.file.read_text().replace(section, f"{section}\n{setting}"))
+    team.relay("apply")
+    for _ in range(20):
+        data = json.loads(job_data("RetriedLaterActive"))
+        active_jobs.enqueue({**data, "exception_executions": {"[KeyError]": 1}}, due_in=3600)
+    active_jobs.move("RetriedInTableActive", [9] * 20)
+    active_jobs.return_retries(20, due_in=3600)
+    active_jobs.wait_for("schedule", 40)
+    assert concerns(team, SOLID) == [(Facts("20 jobs of RetriedInTableActive ... 20 moved"), True)]
 
 
 def test_a_retry_that_has_succeeded_is_no_failure(team, active_jobs, notes):

@@ -1,5 +1,6 @@
 """The end of a migration: workers that remain, jobs that nobody runs, and the steps on each library's page."""
 
+import json
 import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
@@ -84,6 +85,13 @@ def test_the_finish_drops_the_trigger_if_no_worker_remains(team, sidekiq):
     assert (migration.has_trigger(), "cutover_head_start_lost" in team.findings()) == (False, False)
 
 
+def test_the_finish_drops_the_trigger_if_the_head_start_is_turned_off(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs", REMAIN)
+    migration.edit('head_start = "5m"', 'head_start = "0s"')
+    assert (migration.has_trigger(), migration.finish().returncode, migration.has_trigger()) == (True, 0, False)
+    assert "cutover_head_start_lost" not in team.findings()
+
+
 def test_the_doctor_names_a_lost_head_start_and_the_setup_restores_it(team, sidekiq):
     migration = Migration(team, sidekiq, "good_jobs")
     assert migration.finish().returncode == 0
@@ -98,6 +106,21 @@ def test_the_doctor_names_a_lost_head_start_and_the_setup_restores_it(team, side
         assert (migration.has_trigger(), "cutover_head_start_lost" in team.findings()) == (True, False)
     team.file.write_text(team.file.read_text().partition("[cutover.")[0])
     assert team.findings()["cutover_head_start_lost"]["what"] == Facts("[cutover.good_jobs]")
+
+
+def test_the_doctor_names_a_disabled_trigger_after_the_finish(team, sidekiq):
+    assert Migration(team, sidekiq, "good_jobs", REMAIN).finish().returncode == 0
+    team.sql("alter table good_jobs disable trigger relay_head_start_good_jobs")
+    assert team.findings()["cutover_head_start_lost"]["what"] == Facts("enable trigger ... relay_head_start_good_jobs")
+
+
+def test_the_setup_renews_the_trigger_whenever_a_columns_type_changes(team, sidekiq):
+    assert Migration(team, sidekiq, "solid_queue_jobs", REMAIN).finish().returncode == 0
+    for column_type in ("text", "varchar"):
+        team.sql(f"alter table solid_queue_jobs alter queue_name type {column_type}")
+        assert team.findings()["cutover_head_start_lost"]["what"] == Facts("queue_name ... relay apply --setup")
+        team.relay("apply", "--setup")
+        assert "cutover_head_start_lost" not in team.findings()
 
 
 def test_forgetting_the_table_drops_the_trigger(team, sidekiq):
@@ -133,6 +156,17 @@ def test_forgetting_the_table_keeps_the_trigger_while_it_has_reserved_jobs(team,
     assert "relay_head_start_jobs" in team.installed()[0]
     team.relay("cutover", "recover", "jobs")
     assert team.sql("select count(*) from jobs where finished_at is null") == [(20,)]
+
+
+def test_forgetting_a_table_keeps_the_triggers_that_are_still_needed(team, sidekiq):
+    finished = Migration(team, sidekiq, "good_jobs", REMAIN)
+    assert finished.finish().returncode == 0
+    team.sql(JOBS)
+    assert team.init("--migrate", *sidekiq)[0] == 0
+    team.relay("cutover", "set", "jobs", "50")
+    team.relay("run", "--drain")
+    team.relay("adopt", "forget", "jobs")
+    assert (finished.has_trigger(), "relay_head_start_jobs" in team.installed()[0]) == (True, True)
 
 
 def add_staying_job(migration, due_in):
@@ -211,6 +245,31 @@ def test_jobs_that_stay_block_nobody_unless_they_are_late_and_lack_a_worker(team
     assert (finish.returncode, finish.stderr == Facts("listens to their queues")) == (0, has_worker)
 
 
+def test_only_jobs_that_cannot_move_at_100_percent_are_unattended(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs", REMAIN)
+    migration.side.add(team.conn, due_in=-3 * 3600)
+    assert "cutover_jobs_unattended" not in team.findings()
+    team.sql("update good_jobs set concurrency_key = 'k'")
+    assert "cutover_jobs_unattended" in team.findings()
+    team.relay("cutover", "set", "good_jobs", "50")
+    assert "cutover_jobs_unattended" not in team.findings()
+
+
+def test_a_worker_that_has_not_registered_is_seen_by_the_jobs_that_it_takes(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs", REMAIN)
+    add_staying_job(migration, -3 * 3600)
+    with running(team.relay, "status", "--check") as check:
+
+        def take_job_until_checked():
+            with team.conn.transaction():
+                team.sql("delete from good_jobs")
+                add_staying_job(migration, -3 * 3600)
+            return check.poll() is not None
+
+        wait_until(take_job_until_checked, timeout=60)
+    assert check.returncode == 0
+
+
 @pytest.mark.parametrize(
     ("share", "options", "is_refused"),
     [("100", (), True), ("50", (), False), ("100", ("--set=native_workers=none",), False)],
@@ -234,6 +293,15 @@ def test_apply_keeps_a_cutover_whose_workers_were_stopped(team, sidekiq, share, 
         team.relay(*apply)
     team.relay("cutover", "set", "jobs", "100")
     team.relay(*apply)
+
+
+def test_apply_may_drop_a_finished_cutover(team, sidekiq):
+    migration = Migration(team, sidekiq, "good_jobs")
+    assert migration.finish().returncode == 0
+    with running(team.relay, "run"):
+        wait_until(lambda: team.sql("select 1 from relay.live_relays where adoptions ? 'good_jobs'"), timeout=60)
+        migration.remove_from_file()
+        team.relay("apply", "--keep-history", "--yes")
 
 
 def test_the_status_shows_the_percentage(team, sidekiq):
@@ -260,6 +328,17 @@ def test_init_examines_finished_jobs(team, sidekiq, table):
         assert output == Facts(facts)
 
 
+@pytest.mark.parametrize("table", ["good_jobs", "solid_queue_jobs"])
+def test_init_leaves_out_the_finished_jobs_of_other_queues(team, sidekiq, table):
+    side = SIDES[table]()
+    side.create(team.url)
+    for queue in ("reports", "mail"):
+        side.add(team.conn, queue=queue)
+        side.complete(team.conn, side.claim(team.conn))
+    _, document = team.init(*sidekiq, '--set=queues=["mail"]', "--dry-run", table=table)
+    assert [(group["queue"], group["jobs"]) for group in document["finished"]] == [("mail", 1)]
+
+
 def code_lines(library, anchor):
     (section,) = (section for section in sections((PAGES / f"{library}.md").read_text()) if section.anchor == anchor)
     blocks = re.findall(r"(?s)```\w*\n(.*?)```", section.text)
@@ -276,6 +355,30 @@ def test_each_command_prints_the_lines_that_the_page_has_for_its_step(team, side
     printed = [[all(line in output for line in lines) for lines in steps] for output in outputs]
     assert printed == [[True, False, False], [False, True, False], [False, True, False], [False, False, True]]
     assert outputs[-1] == Facts("relay docs migrating/tutorial.md#move-recurring-jobs")
+
+
+def test_starting_a_cutover_prints_the_first_steps(team, redis_url, redis_client):
+    GoodJobSide().create(team.url)
+    team.relay.configure(
+        f'[sinks.jobs]\ntype = "sidekiq"\nurl = "{redis_url}"\n'
+        '[adopt.good_jobs]\nlibrary = "good_job"\nsink = "jobs"\n[cutover.good_jobs]\n'
+    )
+    team.relay("apply")
+    output = team.relay("cutover", "start", "good_jobs")
+    assert code_lines("good_job", FIRST_STEPS) <= set(map(str.strip, output.splitlines()))
+
+
+def test_no_command_prints_a_step_that_is_not_due(team, sidekiq):
+    def printed(output):
+        lines = set(map(str.strip, output.splitlines()))
+        return [anchor for anchor in (FULL_SHARE_STEPS, LAST_STEPS) if code_lines("good_job", anchor) <= lines]
+
+    migration = Migration(team, sidekiq, "good_jobs")
+    assert printed(team.relay("cutover", "set", "good_jobs", "99")) == []
+    assert printed(team.relay("cutover", "status", "good_jobs")) == []
+    assert team.relay.json("cutover", "set", "good_jobs", "100")["share"] == 100
+    assert json.loads(migration.finish("--json").stdout)["finished"]
+    assert printed(team.relay("cutover", "status", "good_jobs")) == [LAST_STEPS]
 
 
 def test_the_steps_for_sidekiq_are_not_printed_for_another_broker(team, redis_url, redis_client):
