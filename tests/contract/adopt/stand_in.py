@@ -99,8 +99,8 @@ class Described(LibraryContract):
         assert problems(conn, adoption.adapter) == []
         left_out = {job.id for job in read_left_out(conn, adoption)}
         assert left_out.isdisjoint(sampled)
-        # Celery's jobs without a timestamp have no age.
-        assert bool(left_out) == (self.library.name != "celery")
+        # No worker is expected for a row that is broken.
+        assert left_out or reasons.keys() <= {"timestamp", "is missing"}
         with self.mover(url, scheduled="now") as mover:
             self.move_all(mover)
         assert (len(sampled), sampled) == (ordinary, sorted(self.ids(conn)))

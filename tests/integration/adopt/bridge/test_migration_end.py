@@ -190,8 +190,8 @@ def test_jobs_that_stay_need_a_worker(team, sidekiq):
 def test_a_job_that_cannot_be_translated_needs_a_worker(team, sidekiq, table):
     migration = Migration(team, sidekiq, table, REMAIN)
     migration.side.poison(team.conn)
-    column = {"good_jobs": "scheduled_at", "que_jobs": "run_at", "solid_queue_jobs": "created_at"}[table]
-    team.sql(f"update {table} set {column} = now() - interval '2 days'")
+    for column in ("run_at",) if table == "que_jobs" else ("created_at", "scheduled_at"):
+        team.sql(f"update {table} set {column} = '2020-01-01'")
     migration.side.add(team.conn, due_in=-3 * 3600)
     assert team.relay.run("status", "--check").stderr == Facts("1 due job ... no existing worker")
 
