@@ -107,10 +107,6 @@ def destination_of(message: Message, name: str) -> str:
     return f"{stem}-shadow{name[len(stem) :]}"
 
 
-def is_shadow_destination(name: str | None) -> bool:
-    return (name or "").removesuffix(".fifo").endswith("-shadow")
-
-
 def check_not_apart(message: Message) -> None:
     """Raise `Unsendable` if a message is a shadow copy for a `-shadow` destination.
 

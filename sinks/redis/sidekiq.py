@@ -33,8 +33,8 @@ from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, replay_of
 
 FAILED_PAGE_SIZE = 500
 """The number of failed jobs that one request reads."""
-RETRY_PATTERN = '*"exception_executions":*{"*'
-"""Matches the Active Jobs that `retry_on` has enqueued, also with the spaces that `jsonb` adds."""
+RETRY_PATTERN = '*"exception_executions":[ {][{"][^}]*'
+"""Matches the Active Jobs that `retry_on` has enqueued: their object is not empty. `jsonb` adds a space before it."""
 
 
 def _check_queue(queue: Template) -> Template:

@@ -314,7 +314,8 @@ def drop_unused(database: Database, table: str, on_notice: NoticeCallback) -> No
         if name in stranded.adoptions_with_jobs(database):
             on_notice(
                 f'Warning: jobs of "{name}" that have not run are left in relay.reserved_jobs, so the trigger stays. '
-                f"With the previous configuration, run: relay cutover recover {name}"
+                f"Run relay cutover recover {name} with the previous configuration. Then relay doctor shows how to "
+                "drop the trigger"
             )
             continue
         drop = SQL(statement("adopt/cutover/head_start/drop")).format(

@@ -17,7 +17,6 @@ from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from sinks.shared.active_job import id_digest, retried_error
 from sinks.window import Failure
-from sinks.wire import is_shadow_destination
 
 
 class MovedFailure(NamedTuple):
@@ -33,7 +32,6 @@ class _Delivery(NamedTuple):
     kind: str
     position: str | None
     digest: int
-    destination: str | None
 
 
 def failures_in_table(adoption: AdoptionSettings, rows: Iterable[dict[str, Any]]) -> Iterator[Failure]:
@@ -86,5 +84,4 @@ def _read_deliveries(
         "positions": [failure.position for failure in failures if failure.position and failure.position.isprintable()],
         "digests": [failure.digest for failure in failures if failure.digest is not None],
     }
-    deliveries = map(_Delivery._make, database.query(statement("adopt/cutover/status/deliveries_of"), params))
-    return [delivery for delivery in deliveries if not is_shadow_destination(delivery.destination)]
+    return [_Delivery(*row) for row in database.query(statement("adopt/cutover/status/deliveries_of"), params)]

@@ -26,7 +26,6 @@ from relay.runtime.terminal import counted
 from sinks.base import BadOption, SinkUnavailable
 from sinks.receipts import Tracked, Tracker
 from sinks.window import KeepsFailures, KnowsWorkers
-from sinks.wire import is_shadow_destination
 
 SAMPLE_JOBS: Final = 1000
 """The number of waiting jobs that are examined."""
@@ -127,7 +126,7 @@ class _Check:
 
     def of_results(self, tracker: Tracker, sole_destination: str | None) -> Iterator[Concern]:
         """Yield the absent groups, the failing kinds and the late jobs of a broker that shows each job's result."""
-        jobs = MovedJobs(self._database, self._adoption.name, self._sink.name, self._since, skips_shadows=True)
+        jobs = MovedJobs(self._database, self._adoption.name, self._sink.name, self._since)
         jobs.read(tracker, self._now, self._now)
         absent_groups = list(self._absent_groups(tracker, sole_destination, jobs))
         yield from absent_groups
@@ -151,7 +150,10 @@ class _Check:
             yield from self._late_jobs(jobs)
 
     def _destinations(self, sole_destination: str | None) -> list[str]:
-        return sorted(filter(None, {sole_destination, *(row.destination for row in self._deliveries)}))
+        # The last shadow copies may have been delivered, to a destination of their own, after the first jobs.
+        if sole_destination:
+            return [sole_destination]
+        return sorted({row.destination for row in self._deliveries if row.destination})
 
     def _absent_groups(self, tracker: Tracker, sole_destination: str | None, jobs: MovedJobs) -> Iterator[Concern]:
         unfinished = Counter(job.destination for job in jobs.unfinished.values())
@@ -189,8 +191,7 @@ class _Check:
 
     def _read_deliveries(self, max_age_s: float | None = None) -> list[Deliveries]:
         params = {"adoption": self._adoption.name, "sink": self._sink.name, "limit": self._limit, "max_age": max_age_s}
-        rows = map(Deliveries._make, self._database.query(statement("adopt/cutover/status/delivered"), params))
-        return [row for row in rows if not is_shadow_destination(row.destination)]
+        return [Deliveries(*row) for row in self._database.query(statement("adopt/cutover/status/delivered"), params)]
 
 
 def _failure_concern(kind: str, failures: Sequence[MovedFailure], deliveries: Sequence[Deliveries]) -> Concern | None:

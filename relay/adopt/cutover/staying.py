@@ -35,11 +35,8 @@ class LateJobs(NamedTuple):
     """True if a native worker is alive. It may be busy, or may not listen to the jobs' queues."""
 
 
-class _DueJob(NamedTuple):
-    id: str
-    kind: str | None
-    due_s: float
-    """The seconds for which the job has been due; 0 if the table does not record that."""
+DueJobs = dict[str, float]
+"""The seconds for which each job has been due, by its id; 0 if the table does not record that."""
 
 
 def late_jobs(
@@ -52,14 +49,14 @@ def late_jobs(
     late_s = max(max_age_s, LATE_S)
     with suppress(ActionRequired):
         jobs = _read_staying(database, adoption, sink, late_s)
-        oldest = max(jobs, key=lambda job: job.due_s, default=None)
-        if oldest is None or oldest.due_s <= late_s:
+        oldest_id = max(jobs, key=jobs.__getitem__, default=None)
+        if oldest_id is None or jobs[oldest_id] <= late_s:
             return None
         text = (
-            f"the jobs table has {counted(len(jobs), 'due job')} that cannot move. The oldest, of {oldest.kind}, has "
-            f"been due for {oldest.due_s:,.0f} seconds"
+            f"the jobs table has {counted(len(jobs), 'due job')} that cannot move. The oldest has the id {oldest_id}, "
+            f"and has been due for {jobs[oldest_id]:,.0f} seconds"
         )
-        if _has_worker(database, adoption) or _is_any_taken(database, adoption, {job.id for job in jobs}):
+        if _has_worker(database, adoption) or _is_any_taken(database, adoption, set(jobs)):
             return LateJobs(f"{text}, so check that an existing worker listens to their queues", has_worker=True)
         return LateJobs(f"{text}, and no existing worker runs them", has_worker=False)
     return None
@@ -73,26 +70,35 @@ def fault(database: Database, adoption: AdoptionSettings, max_age_s: float = 0.0
     return Fault("cutover_jobs_unattended", f"{late.text}; start one, and see", f"relay cutover status {adoption.name}")
 
 
-def _read_staying(
-    database: Database, adoption: AdoptionSettings, sink: SinkSettings | None, late_s: float
-) -> list[_DueJob]:
+def _read_staying(database: Database, adoption: AdoptionSettings, sink: SinkSettings | None, late_s: float) -> DueJobs:
     """Return the due jobs that cannot move. Reading bodies is slow, so they are examined only if a job is late."""
     with database.transaction() as conn:
         begin_reading(conn, adoption.adapter)
         table_checks.check(conn, adoption, thorough=False)
         jobs = read_left_out(conn, adoption)
-        ordinary_jobs = _read_due(conn, adoption)
-        if any(job.due_s > late_s for job in ordinary_jobs):
-            pages = sampled(conn, adoption, SAMPLE)
-            skipped_ids = {row["id"] for row, _ in skipped_rows(conn, adoption, sink, pages)}
-            jobs += [job for job in ordinary_jobs if job.id in skipped_ids]
+        ordinary_jobs = _read_ordinary(conn, adoption)
+        if max(ordinary_jobs.values(), default=0.0) > late_s:
+            # This finds the rows for which an expression of a custom table fails.
+            table_checks.check(conn, adoption)
+            rows = skipped_rows(conn, adoption, sink, sampled(conn, adoption, SAMPLE))
+            skipped_ids = {*(row["id"] for row, _ in rows), *adoption.adapter.waiting_left_out()}
+            jobs |= {job_id: due_s for job_id, due_s in ordinary_jobs.items() if job_id in skipped_ids}
     return jobs
 
 
-def read_left_out(conn: Connection[Any], adoption: AdoptionSettings) -> list[_DueJob]:
+def read_left_out(conn: Connection[Any], adoption: AdoptionSettings) -> DueJobs:
     """Return the due jobs that `sample` leaves out, because they depend on a feature of their library."""
-    opposite = _opposite_condition(adoption.adapter)
-    return _read_due(conn, adoption, **opposite) if opposite else []
+    library = adoption.adapter
+    if not (opposite := _opposite_condition(library)):
+        return {}
+    # BullMQ's condition includes the filter by kinds, which must not be inverted.
+    of_kinds = SQL(statement("adopt/cutover/staying/of_kinds"))
+    return _read_due(conn, adoption, library.statement("sample", **opposite), of_kinds)
+
+
+def _read_ordinary(conn: Connection[Any], adoption: AdoptionSettings) -> DueJobs:
+    """Return the due jobs of `sample`, including the rows that an earlier check has found to fail."""
+    return _read_due(conn, adoption, adoption.adapter.for_new_rows().statement("sample"), SQL("true"))
 
 
 def _opposite_condition(library: Library) -> dict[str, Composable]:
@@ -106,13 +112,12 @@ def _opposite_condition(library: Library) -> dict[str, Composable]:
     return {}
 
 
-def _read_due(conn: Connection[Any], adoption: AdoptionSettings, **overrides: Composable) -> list[_DueJob]:
-    library = adoption.adapter
-    query = SQL(statement("adopt/cutover/staying/due")).format(sample=library.statement("sample", **overrides))
-    params = {**library.values(), **adoption.filters, "limit": SAMPLE, "copying": False}
+def _read_due(conn: Connection[Any], adoption: AdoptionSettings, sample: Composable, condition: Composable) -> DueJobs:
+    query = SQL(statement("adopt/cutover/staying/due")).format(sample=sample, condition=condition)
+    params = {**adoption.adapter.values(), **adoption.filters, "limit": SAMPLE, "copying": False}
     cursor = conn.cursor()
     cursor.adapters.register_loader("text", LenientText)
-    return [_DueJob(*row) for row in cursor.execute(query, params)]
+    return dict(cursor.execute(query, params).fetchall())
 
 
 def _has_worker(database: Database, adoption: AdoptionSettings) -> bool:
@@ -131,7 +136,7 @@ def _is_any_taken(database: Database, adoption: AdoptionSettings, job_ids: set[s
         time.sleep(WATCH_INTERVAL_S)
         with database.transaction() as conn:
             begin_reading(conn, adoption.adapter)
-            due_ids = {job.id for job in (*read_left_out(conn, adoption), *_read_due(conn, adoption))}
+            due_ids = {*read_left_out(conn, adoption), *_read_ordinary(conn, adoption)}
         if job_ids - due_ids:
             return True
     return False

@@ -116,17 +116,24 @@ select c.inserted_at from relay.cutovers c where c.adoption = %(adoption)s and c
 
 -- name: delivered
 -- The cut-over's newest `limit` deliveries by kind and destination: their number, and the time of the first in seconds since 1970.
+-- The ledger does not mark shadow copies, but no job moves while they are on. So it counts from the first percentage after them.
+with last_shadow as (
+  select max(id) as id from relay.cutover_log where adoption = %(adoption)s and step = 'shadow' having count(*) > 0
+), first_move as (
+  select coalesce((select min(g.at) from relay.cutover_log g where g.adoption = %(adoption)s and g.id > s.id and g.share > 0), 'infinity') as at
+    from last_shadow s
+)
 select l.kind, l.destination, count(*), extract(epoch from min(l.at))::float8
   from (select l.kind, l.destination, l.at from relay.ledger l
          where l.adoption = %(adoption)s and l.sink = %(sink)s
-           and l.at >= (select greatest(c.started_at, now() - make_interval(secs => %(max_age)s))
+           and l.at >= (select greatest(c.started_at, now() - make_interval(secs => %(max_age)s), (table first_move))
                           from relay.cutovers c where c.adoption = %(adoption)s)
          order by l.at desc limit %(limit)s::bigint) l
  group by 1, 2
 
 -- name: deliveries_of
 -- The deliveries that have one of these positions or digests, the oldest first.
-select l.kind, l.position, l.digest, l.destination
+select l.kind, l.position, l.digest
   from relay.ledger l
  where l.adoption = %(adoption)s and l.sink = %(sink)s and l.at >= to_timestamp(%(since)s)
    and (l.position in (select unnest(%(positions)s::text[])) or l.digest in (select unnest(%(digests)s::bigint[])))

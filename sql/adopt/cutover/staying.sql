@@ -2,12 +2,14 @@
 
 -- name: due
 -- The due jobs of a `sample`, each with the seconds for which it has been due.
-select s.id, s.kind,
-       coalesce(case when s.run_at > 'epoch' then date_part('epoch', now() - s.run_at) end, s.age, 0)::float8
+select s.id, coalesce(case when s.run_at > 'epoch' then date_part('epoch', now() - s.run_at) end, s.age, 0)::float8
   from (
 {sample}
 ) s
- where s.run_at is null or s.run_at <= now()
+ where (s.run_at is null or s.run_at <= now()) and {condition}
+
+-- name: of_kinds
+(%(kinds)s::text[] is null or s.kind like any (%(kinds)s::text[]))
 
 -- name: unless
 ({condition}) is not true

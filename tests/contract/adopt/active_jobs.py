@@ -50,7 +50,7 @@ class RubyChecks(RubySide):
             assert sorted(row["id"] for row in self.read(conn, "sample", copying=copying)) == sorted(ordinary)
         adoption = self.adoption()
         assert problems(conn, adoption.adapter) == []
-        assert {job.id for job in read_left_out(conn, adoption)} <= staying.keys()
+        assert read_left_out(conn, adoption).keys() <= staying.keys()
         before = [self.rows(conn, native_id) for native_id in staying]
         with self.mover(url, scheduled="now", otherwise="raw") as mover:
             self.move_all(mover)

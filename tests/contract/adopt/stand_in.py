@@ -97,8 +97,10 @@ class Described(LibraryContract):
         sampled = sorted(row["id"] for row in self._statement(conn, "sample"))
         adoption = self.adoption()
         assert problems(conn, adoption.adapter) == []
-        left_out = {job.id for job in read_left_out(conn, adoption)}
+        left_out = set(read_left_out(conn, adoption))
         assert left_out.isdisjoint(sampled)
+        excluding = self.adoption(kinds=["none"])
+        assert (problems(conn, excluding.adapter), read_left_out(conn, excluding)) == ([], {})
         # No worker is expected for a row that is broken.
         assert left_out or reasons.keys() <= {"timestamp", "is missing"}
         with self.mover(url, scheduled="now") as mover:

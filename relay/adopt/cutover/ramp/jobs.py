@@ -12,7 +12,6 @@ from uuid import UUID
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from sinks.receipts import JobResult, SentJob, Tracker
-from sinks.wire import is_shadow_destination
 
 PAGE_JOBS: Final = 20_000
 """The number of the ledger's rows that one statement reads."""
@@ -52,10 +51,7 @@ class MovedJobs:
     since 1970.
     """
 
-    def __init__(
-        self, database: Database, adoption: str, sink: str, since: float, *, skips_shadows: bool = False
-    ) -> None:
-        self._skips_shadows = skips_shadows
+    def __init__(self, database: Database, adoption: str, sink: str, since: float) -> None:
         self._database, self._params = database, {"adoption": adoption, "sink": sink, "jobs": PAGE_JOBS}
         self.since = self._read_upto = since
         self._seen: set[tuple[float, int]] = set()
@@ -97,8 +93,6 @@ class MovedJobs:
                 self.unfinished.clear()
 
     def _add(self, job: MovedJob) -> None:
-        if self._skips_shadows and is_shadow_destination(job.destination):
-            return
         # A resent copy replaces the original job, and counts towards the original's step.
         if earlier_job := self.unfinished.pop(job.message_id, None):
             job.step = earlier_job.step

@@ -1,6 +1,7 @@
 """`set`, `status` and `finish` ask the broker whether the moved jobs are done. Only evidence prevents the finish."""
 
 import json
+import time
 import tomllib
 from contextlib import closing
 
@@ -42,7 +43,8 @@ def migrate(team, *options):
 
 def age_deliveries(team):
     team.sql("update relay.cutovers set started_at = started_at - interval '10 min'")
-    team.sql("update relay.ledger set at = at - interval '10 min'")
+    for table in ("ledger", "cutover_log"):
+        team.sql(f"update relay.{table} set at = at - interval '10 min'")
 
 
 @pytest.fixture
@@ -198,7 +200,8 @@ def test_a_retry_from_a_jsonb_column_counts_while_sidekiq_schedules_it(team, sid
     assert (Facts("1 job ... KeyError"), True) in concerns(team, "good_jobs")
 
 
-def test_nobody_has_to_read_shadow_copies(team, to_stream, redis_client):
+@pytest.mark.parametrize("is_late", [False, True])
+def test_nobody_has_to_read_shadow_copies(team, to_stream, redis_client, is_late):
     redis_client.xgroup_create("work", "shop", mkstream=True)
     team.sql(JOBS)
     assert team.init("--migrate", "--accept=message", *to_stream('consumer_groups = ["shop"]'))[0] == 0
@@ -207,7 +210,10 @@ def test_nobody_has_to_read_shadow_copies(team, to_stream, redis_client):
     for command in ("run --drain", "cutover shadow jobs --off", "cutover set jobs 100", "run --drain"):
         team.relay(*command.split())
     redis_client.xreadgroup("shop", "worker", {"work": ">"}, noack=True)
-    age_deliveries(team)
+    if is_late:
+        team.sql("update relay.ledger set at = now() where destination = 'work-shadow'")
+    else:
+        age_deliveries(team)
     assert (redis_client.xlen("work-shadow"), concerns(team)) == (20, [])
 
 
@@ -224,6 +230,21 @@ def test_the_retries_of_a_shadow_copys_original_block_nobody(team, redis_url, re
     jobs.enqueue({**data, "exception_executions": {"[KeyError]": 1}}, due_in=3600)
     assert team.sql("select count(*) from relay.ledger") == [(1,)]
     assert [text for text, _ in concerns(team, SOLID) if "KeyError" in text] == []
+
+
+def test_marked_shadow_copies_do_not_hide_failures(team, redis_url, redis_client):
+    jobs = ActiveJobs(team, redis_url, redis_client)
+    team.file.write_text(team.file.read_text().replace("auto_start = true", 'auto_start = true\nshadow = "marked"'))
+    team.relay("cutover", "set", SOLID, "0")
+    team.relay("cutover", "shadow", SOLID)
+    jobs.move("Flaky", [9] * 3)
+    team.relay("cutover", "shadow", SOLID, "--off")
+    team.relay("cutover", "set", SOLID, "100")
+    team.relay("run", "--drain")
+    for text in redis_client.lpop("queue:default", 3):
+        failed_job = {**json.loads(text), "error_class": "KeyError", "failed_at": time.time()}
+        redis_client.zadd("dead", {json.dumps(failed_job): time.time()})
+    assert (Facts("3 jobs ... 3 moved"), True) in concerns(team, SOLID)
 
 
 def test_dead_letters_in_sqs_get_a_warning(team, elasticmq):

@@ -22,6 +22,10 @@ from tests.servers.base import wait_until
 SIDES = {"good_jobs": GoodJobSide, "que_jobs": QueSide, "solid_queue_jobs": SolidQueueSide}
 REMAIN = "--set=native_workers=remain"
 IS_READY = "select 1 from relay.head_starts where share = 100 and ends[1] > now()"
+HAS_LOCK = """
+select 1 from pg_locks l join pg_database d on d.oid = l.database
+ where d.datname = current_database() and (l.classid, l.objid) = (hashtext('relay cutover of jobs')::oid, 2)
+"""
 LONG_HEAD_START = 'auto_start = true\nhead_start = "5m"'
 
 
@@ -142,6 +146,8 @@ def test_forgetting_the_table_keeps_the_trigger_while_it_has_reserved_jobs(team,
     team.relay("cutover", "finish", "jobs", RELAY_CUTOVER__JOBS__GATES__VERIFIED="0s")
     with running(team.relay, "run") as process:
         wait_until(lambda: team.sql(IS_READY), timeout=60)
+        # The trigger reserves jobs only while a relay holds this lock, which it takes after it has become ready.
+        wait_until(lambda: team.sql(HAS_LOCK), timeout=60)
         process.send_signal(signal.SIGSTOP)
         try:
             team.sql("update relay.head_starts set ends = array[now() + interval '4 min']")
@@ -177,7 +183,7 @@ def add_staying_job(migration, due_in):
 def test_jobs_that_stay_need_a_worker(team, sidekiq):
     migration = Migration(team, sidekiq, "good_jobs", REMAIN)
     add_staying_job(migration, -3 * 3600)
-    text = Facts("1 due job ... Shop::SendReceipt ... no existing worker")
+    text = Facts("1 due job ... no existing worker")
     check, finish = team.relay.run("status", "--check"), migration.finish()
     assert (check.returncode, check.stderr, finish.returncode, finish.stderr) == (3, text, 3, text)
     assert team.findings()["cutover_jobs_unattended"]["what"] == text
@@ -215,6 +221,29 @@ def test_only_a_staying_job_that_is_taken_shows_a_worker(team, sidekiq, has_work
     assert [concern["blocks"] for concern in status.result()["new_workers"] if "due" in concern["text"]] == [
         not has_worker
     ]
+
+
+@pytest.mark.parametrize(
+    "setting", ['kind = "name"\nbody = { sql = "args::jsonb" }', 'kind = { sql = "args::jsonb ->> 0" }\nbody = "args"']
+)
+def test_a_row_whose_expression_fails_needs_a_worker(team, redis_url, setting):
+    team.sql("create table jobs (id bigserial primary key, name text, args text, run_at timestamptz not null)")
+    team.relay.configure(f"""
+        sinks.jobs = {{ type = "sidekiq", url = "{redis_url}" }}
+        cutover.jobs.auto_start = true
+        [adopt.jobs]
+        library = "table"
+        table = "jobs"
+        sink = "jobs"
+        run_at = "run_at"
+        native_workers = "remain"
+        {setting}
+    """)
+    team.relay("apply", "--setup")
+    team.relay("cutover", "set", "jobs", "100")
+    team.sql("insert into jobs (name, args, run_at) values ('Note', 'not json', now() - interval '3 h')")
+    concerns = team.relay.json("cutover", "status", "jobs")["new_workers"]
+    assert {"text": Facts("1 due job ... no existing worker"), "blocks": True} in concerns
 
 
 def test_a_late_job_that_can_move_needs_no_worker(team, sidekiq):
