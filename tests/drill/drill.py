@@ -27,7 +27,7 @@ from tests.servers.proxy import FaultProxy
 
 WATCH = f"""
 create table moves (nth serial, name text, attempts integer, payload text, at timestamptz default clock_timestamp());
-create table failures (name text, job_id text);
+create table failed_runs (name text, job_id text);
 create table ticks (name text, is_refused boolean);
 create sequence idle_polls;
 create table trap as select null::integer as nth;
@@ -49,7 +49,7 @@ create trigger note_move after insert on relay.outbox for each row execute funct
 """Notes each job that moves; a tick has no name. From the job that `trap` names on, relays stay in the middle of their
 transaction. Before it they are about as slow as native workers, so that both reach for the same jobs.
 
-Simulated libraries note their `failures`, their schedulers' `ticks`, and their workers' `idle_polls`."""
+Simulated libraries note their `failed_runs`, their schedulers' `ticks`, and their workers' `idle_polls`."""
 TRAPPED = """
 select application_name from pg_stat_activity
  where datname = current_database() and wait_event = 'PgSleep' and (select last_value from moves_nth_seq) >= %s

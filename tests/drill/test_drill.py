@@ -129,7 +129,7 @@ def test_a_remaining_worker_leaves_new_jobs_to_the_broker(
             application.add([Job(name) for name in names])
             polls = outbox.sql(IDLE_POLLS)[0][0]
             drill.wait("an idle worker", lambda: outbox.sql(IDLE_POLLS)[0][0] >= polls + 2)
-        assert (drill.journal.ended, outbox.sql("table failures")) == (["job-000000"], [])
+        assert (drill.journal.ended, outbox.sql("table failed_runs")) == (["job-000000"], [])
         drill.wait("all jobs at the broker", lambda: sorted(broker.arrived()) == names)
 
         if drill.native.cleans_after_jobs:
@@ -209,7 +209,7 @@ def check(drill: Drill, broker: Broker) -> None:
     assert moved == Counter(set(arrived)), "no job moved twice"
     assert copies == 0 or not broker.exactly_once
     assert drill.outbox.count(table="dead") == 0
-    failed = dict(drill.outbox.sql("table failures"))
+    failed = dict(drill.outbox.sql("table failed_runs"))
     for name, attempts, at in drill.outbox.sql("select name, attempts, at from moves where name is not null"):
         assert at.timestamp() >= (drill.jobs[name].at or 0), f"{name} moved before its time"
         if name in failed:  # GoodJob also counts a run that lost the database before it could fail.
@@ -222,7 +222,7 @@ def check(drill: Drill, broker: Broker) -> None:
 
 def check_retries(drill: Drill) -> None:
     """A retry moves as the same job, with its failure, so that `retry_on` goes on counting at the broker."""
-    query = "select distinct name, job_id, payload from moves join failures using (name)"
+    query = "select distinct name, job_id, payload from moves join failed_runs using (name)"
     retries = [row for row in drill.outbox.sql(query) if row[0] not in drill.interrupted]
     assert retries
     for name, job_id, payload in retries:

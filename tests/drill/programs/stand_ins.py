@@ -149,7 +149,7 @@ class Program:
         name = self._value(query, native_id)
         may_fail = self.native.retry_on and name.endswith(FAILING) and not name.startswith(TICK)
         if may_fail and not (data := json.loads(self.side.data(self.conn, native_id)))["executions"]:
-            self.conn.execute("insert into failures values (%s, %s)", [name, data["job_id"]])
+            self.conn.execute("insert into failed_runs values (%s, %s)", [name, data["job_id"]])
             self.side.retry(self.conn, native_id, RETRY_WAIT_S)
         else:
             report(name)
