@@ -14,8 +14,8 @@ from tests.harness.facts import Facts
 from tests.harness.libraries.active_job import job_data
 from tests.harness.libraries.good_job import GoodJobSide
 from tests.harness.libraries.solid_queue import ADD, SolidQueueSide
+from tests.harness.sqs_queues import RedrivenQueue
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
-from tests.integration.adopt.cutover.test_ramp_proof import Queue
 from tests.servers.base import free_port, wait_until
 
 SOLID = "solid_queue_jobs"
@@ -248,7 +248,7 @@ def test_marked_shadow_copies_do_not_hide_failures(team, redis_url, redis_client
 
 
 def test_dead_letters_in_sqs_get_a_warning(team, elasticmq):
-    queue = Queue(elasticmq)
+    queue = RedrivenQueue(elasticmq)
     team.relay.configure(
         tomlkit.dumps({"sinks": {"work": {"type": "sqs", "queue": queue.url, "client": elasticmq.client}}})
     )

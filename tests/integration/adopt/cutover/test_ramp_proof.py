@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import closing, contextmanager
 
 import pytest
@@ -17,6 +16,7 @@ from relay.errors import CheckFailed
 from sinks.base import SinkUnavailable
 from sinks.sqs.client import SqsClient
 from tests.harness.facts import Facts
+from tests.harness.sqs_queues import RedrivenQueue
 from tests.integration.adopt.cutover.ramping import HOUR, WAIVED, ramps
 from tests.servers.base import wait_until
 from tests.servers.kafka import QUIET, SHARE_GROUP_JARS, new_cluster, new_name
@@ -296,32 +296,8 @@ def test_messages_that_a_nats_consumer_has_skipped_have_not_run(ramping, outbox,
     assert_unproven(ramp, skip, 17, 10, cause)
 
 
-class Queue:
-    """An SQS queue, whose dead-letter queue has an old message."""
-
-    def __init__(self, elasticmq):
-        self.boto, self.dead = elasticmq.boto(), elasticmq.new_queue()
-        self.boto.send_message(QueueUrl=self.dead, MessageBody="from last week")
-        arn = self.boto.get_queue_attributes(QueueUrl=self.dead, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
-        self.url = elasticmq.new_queue(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1}))
-        self.sink = {"type": "sqs", "url": None, "queue": self.url, "client": elasticmq.client}
-
-    def receive(self, url=None):
-        found = self.boto.receive_message(QueueUrl=url or self.url, MaxNumberOfMessages=10, VisibilityTimeout=HOUR)
-        return [one["ReceiptHandle"] for one in found.get("Messages", ())]
-
-    def finish(self, handles):
-        for handle in handles:
-            self.boto.delete_message(QueueUrl=self.url, ReceiptHandle=handle)
-
-    def fail(self, handle):
-        self.boto.change_message_visibility(QueueUrl=self.url, ReceiptHandle=handle, VisibilityTimeout=0)
-        asked = {"QueueUrl": self.dead, "AttributeNames": ["ApproximateNumberOfMessages"]}
-        wait_until(lambda: self.receive() or {*self.boto.get_queue_attributes(**asked)["Attributes"].values()} == {"2"})
-
-
 def test_sqs_messages_in_flight_are_unknown_and_new_dead_letters_have_failed(ramping, elasticmq, skip):
-    queue = Queue(elasticmq)
+    queue = RedrivenQueue(elasticmq)
     ramp = ramping(queue.sink, max_failed=10)
     ramp.deliver(10)
     first, *others = queue.receive()
@@ -337,7 +313,7 @@ def test_sqs_messages_in_flight_are_unknown_and_new_dead_letters_have_failed(ram
 
 @pytest.mark.parametrize("works", [True, False], ids=["healthy", "stopped"])
 def test_sqs_counts_that_are_a_minute_old_prove_nothing(ramping, elasticmq, skip, monkeypatch, works):
-    queue = Queue(elasticmq)
+    queue = RedrivenQueue(elasticmq)
     ramp = ramping(queue.sink, max_age=45)
     with monkeypatch.context() as patch:
         # ElasticMQ's counts are exact. SQS may go on answering with the old ones.
@@ -354,7 +330,7 @@ def test_sqs_counts_that_are_a_minute_old_prove_nothing(ramping, elasticmq, skip
 
 
 def test_an_emptied_dead_letter_queue_hides_no_failure(ramping, elasticmq, skip):
-    queue = Queue(elasticmq)
+    queue = RedrivenQueue(elasticmq)
     ramp = ramping(queue.sink)
     ramp.deliver(10)
     first, *others = queue.receive()
@@ -366,6 +342,6 @@ def test_an_emptied_dead_letter_queue_hides_no_failure(ramping, elasticmq, skip)
 
 
 def test_a_dead_letter_queue_with_a_consumer_is_refused(ramping, outbox, elasticmq):
-    queue = Queue(elasticmq)
+    queue = RedrivenQueue(elasticmq)
     assert queue.receive(queue.dead)
     assert "dead-letter" in refusal(ramping, outbox, queue.sink)
