@@ -101,8 +101,11 @@ def due_at(headers: Mapping[str, Any]) -> float | None:
 def destination_of(message: Message, name: str) -> str:
     """Return the queue, topic or stream `name`, with `-shadow` appended (before any `.fifo`) if the message is a shadow
     copy whose header `relay.shadow` is "apart"."""
-    if message.headers.get(SHADOW) != "apart":
-        return name
+    return shadow_destination(name) if message.headers.get(SHADOW) == "apart" else name
+
+
+def shadow_destination(name: str) -> str:
+    """Return the name of the queue, topic or stream that gets the shadow copies for `name`."""
     stem = name.removesuffix(".fifo")
     return f"{stem}-shadow{name[len(stem) :]}"
 

@@ -379,6 +379,13 @@ class Library:
         """Return the statement `name` with its placeholders filled from `names`, overridden by `instead`."""
         return SQL(self._text(name)).format(**{**self.names(), **instead})
 
+    def sample_with_staying(self) -> Composed:
+        """Return the statement `sample`, without its condition that leaves out the jobs which `skipped` counts.
+
+        The default turns off the placeholders `{ordinary}` and `{free}`, which are conditions, and `{reason}`.
+        """
+        return self.statement("sample", ordinary=SQL("true"), free=SQL("true"), reason=SQL("null::text"))
+
     def has(self, name: str) -> bool:
         """Return whether the library has the optional statement `name`."""
         try:

@@ -26,6 +26,7 @@ from relay.runtime.terminal import counted
 from sinks.base import BadOption, SinkUnavailable
 from sinks.receipts import Tracked, Tracker
 from sinks.window import KeepsFailures, KnowsWorkers
+from sinks.wire import shadow_destination
 
 SAMPLE_JOBS: Final = 1000
 """The number of waiting jobs that are examined."""
@@ -147,7 +148,7 @@ class _Check:
             # This raises the reason if no consumer can be seen.
             tracker.begin()
         else:
-            yield from self._late_jobs(jobs)
+            yield from self._late_jobs(jobs, sole_destination)
 
     def _destinations(self, sole_destination: str | None) -> list[str]:
         # The last shadow copies may have been delivered, to a destination of their own, after the first jobs.
@@ -166,8 +167,10 @@ class _Check:
                 text = f'the group "{group}" has no consumer, and has not read "{destination}", which has {unread_jobs}'
                 yield Concern(text, unfinished[destination] > 0)
 
-    def _late_jobs(self, jobs: MovedJobs) -> Iterator[Concern]:
-        awaited_jobs = [job for job in jobs.unfinished.values() if job.is_awaited and not job.result.is_settling]
+    def _late_jobs(self, jobs: MovedJobs, sole_destination: str | None) -> Iterator[Concern]:
+        shadow_destinations = {shadow_destination(sole_destination)} if sole_destination else set()
+        unfinished_jobs = [job for job in jobs.unfinished.values() if job.destination not in shadow_destinations]
+        awaited_jobs = [job for job in unfinished_jobs if job.is_awaited and not job.result.is_settling]
         if late_jobs := [job for job in awaited_jobs if self._now - job.at > LATE_S]:
             text = (
                 f"{len(late_jobs):,} of the last {counted(jobs.delivered.total(), 'moved job')} are not known to have "

@@ -6,7 +6,7 @@ import time
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from psycopg import Connection
+from psycopg import Connection, Error
 from psycopg.sql import SQL, Composable
 
 from relay.adopt.cutover.steps import read_state
@@ -14,6 +14,7 @@ from relay.adopt.cutover.stranded import Fault
 from relay.adopt.inventory.backlog import WATCH_INTERVAL_S, WATCH_S
 from relay.adopt.inventory.report import count_jobs
 from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.sql_parts import part
 from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.library import Library
 from relay.adopt.polling.reading import LenientText
@@ -22,6 +23,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
+from relay.database.failures import is_row_error
 from relay.errors import ActionRequired
 from relay.runtime.terminal import counted
 
@@ -89,31 +91,37 @@ def _read_staying(database: Database, adoption: AdoptionSettings, sink: SinkSett
 def read_left_out(conn: Connection[Any], adoption: AdoptionSettings) -> DueJobs:
     """Return the due jobs that `sample` leaves out, because they depend on a feature of their library."""
     library = adoption.adapter
-    if not (opposite := _opposite_condition(library)):
-        return {}
-    # BullMQ's condition includes the filter by kinds, which must not be inverted.
-    of_kinds = SQL(statement("adopt/cutover/staying/of_kinds"))
-    return _read_due(conn, adoption, library.statement("sample", **opposite), of_kinds)
+    opposite = _opposite_condition(library)
+    return _read_due(conn, adoption, library.statement("sample", **opposite)) if opposite else {}
 
 
 def _read_ordinary(conn: Connection[Any], adoption: AdoptionSettings) -> DueJobs:
-    """Return the due jobs of `sample`, including the rows that an earlier check has found to fail."""
-    return _read_due(conn, adoption, adoption.adapter.for_new_rows().statement("sample"), SQL("true"))
+    """Return the due jobs of `sample`. A row with a failing expression is included if it is known to be due."""
+    library = adoption.adapter
+    try:
+        with conn.transaction():
+            return _read_due(conn, adoption, library.for_new_rows().statement("sample"))
+    except Error as error:
+        if not is_row_error(error):
+            raise
+    library.leave_out_failing_rows(conn)
+    return _read_due(conn, adoption, library.statement("sample"))
 
 
 def _opposite_condition(library: Library) -> dict[str, Composable]:
     """Return the placeholder with which a built-in library's `sample` leaves jobs out, with its opposite value."""
     names = library.names() if library.statements is None and library.has("skipped") else {}
-    for name in ("ordinary", "free"):
-        if name in names:
-            return {name: SQL(statement("adopt/cutover/staying/unless")).format(condition=names[name])}
-    if "reason" in names:
-        return {"reason": SQL(statement("adopt/cutover/staying/unless_reason")).format(reason=names["reason"])}
-    return {}
+    if "ordinary" in names:
+        return {"ordinary": SQL(statement("adopt/cutover/staying/unless")).format(condition=names["ordinary"])}
+    if "reason" not in names:
+        return {}
+    reason = SQL(statement("adopt/cutover/staying/unless_reason")).format(reason=names["reason"])
+    # BullMQ's condition `free` also has the filter by kinds, which must not be inverted.
+    return {"free": part(library, "free", reason=reason)} if "free" in names else {"reason": reason}
 
 
-def _read_due(conn: Connection[Any], adoption: AdoptionSettings, sample: Composable, condition: Composable) -> DueJobs:
-    query = SQL(statement("adopt/cutover/staying/due")).format(sample=sample, condition=condition)
+def _read_due(conn: Connection[Any], adoption: AdoptionSettings, sample: Composable) -> DueJobs:
+    query = SQL(statement("adopt/cutover/staying/due")).format(sample=sample)
     params = {**adoption.adapter.values(), **adoption.filters, "limit": SAMPLE, "copying": False}
     cursor = conn.cursor()
     cursor.adapters.register_loader("text", LenientText)

@@ -6,10 +6,7 @@ select s.id, coalesce(case when s.run_at > 'epoch' then date_part('epoch', now()
   from (
 {sample}
 ) s
- where (s.run_at is null or s.run_at <= now()) and {condition}
-
--- name: of_kinds
-(%(kinds)s::text[] is null or s.kind like any (%(kinds)s::text[]))
+ where s.run_at is null or s.run_at <= now()
 
 -- name: unless
 ({condition}) is not true

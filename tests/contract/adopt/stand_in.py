@@ -99,6 +99,9 @@ class Described(LibraryContract):
         assert problems(conn, adoption.adapter) == []
         left_out = set(read_left_out(conn, adoption))
         assert left_out.isdisjoint(sampled)
+        params = {**adoption.adapter.values(), **adoption.filters, "limit": 1000, "copying": False}
+        all_ids = {row[0] for row in conn.execute(adoption.adapter.sample_with_staying(), params)}
+        assert all_ids >= {*left_out, *sampled}
         excluding = self.adoption(kinds=["none"])
         assert (problems(conn, excluding.adapter), read_left_out(conn, excluding)) == ([], {})
         # No worker is expected for a row that is broken.

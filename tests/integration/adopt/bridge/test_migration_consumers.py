@@ -212,8 +212,7 @@ def test_nobody_has_to_read_shadow_copies(team, to_stream, redis_client, is_late
     redis_client.xreadgroup("shop", "worker", {"work": ">"}, noack=True)
     if is_late:
         team.sql("update relay.ledger set at = now() where destination = 'work-shadow'")
-    else:
-        age_deliveries(team)
+    age_deliveries(team)
     assert (redis_client.xlen("work-shadow"), concerns(team)) == (20, [])
 
 

@@ -223,10 +223,7 @@ def test_only_a_staying_job_that_is_taken_shows_a_worker(team, sidekiq, has_work
     ]
 
 
-@pytest.mark.parametrize(
-    "setting", ['kind = "name"\nbody = { sql = "args::jsonb" }', 'kind = { sql = "args::jsonb ->> 0" }\nbody = "args"']
-)
-def test_a_row_whose_expression_fails_needs_a_worker(team, redis_url, setting):
+def migrate_own_table(team, redis_url, setting):
     team.sql("create table jobs (id bigserial primary key, name text, args text, run_at timestamptz not null)")
     team.relay.configure(f"""
         sinks.jobs = {{ type = "sidekiq", url = "{redis_url}" }}
@@ -242,8 +239,22 @@ def test_a_row_whose_expression_fails_needs_a_worker(team, redis_url, setting):
     team.relay("apply", "--setup")
     team.relay("cutover", "set", "jobs", "100")
     team.sql("insert into jobs (name, args, run_at) values ('Note', 'not json', now() - interval '3 h')")
+
+
+@pytest.mark.parametrize(
+    "setting", ['kind = "name"\nbody = { sql = "args::jsonb" }', 'kind = { sql = "args::jsonb ->> 0" }\nbody = "args"']
+)
+def test_a_row_whose_expression_fails_needs_a_worker(team, redis_url, setting):
+    migrate_own_table(team, redis_url, setting)
     concerns = team.relay.json("cutover", "status", "jobs")["new_workers"]
     assert {"text": Facts("1 due job ... no existing worker"), "blocks": True} in concerns
+
+
+def test_a_row_whose_condition_fails_hides_no_job_that_stays(team, redis_url):
+    migrate_own_table(team, redis_url, """kind = "name"\nbody = "args"\nwhere = "args::jsonb ->> 'x' is null\"""")
+    team.sql("insert into jobs (name, args, run_at) values (null, '[]', now() - interval '2 h')")
+    concerns = team.relay.json("cutover", "status", "jobs")["new_workers"]
+    assert {"text": Facts("1 due job ... id 2 ... no existing worker"), "blocks": True} in concerns
 
 
 def test_a_late_job_that_can_move_needs_no_worker(team, sidekiq):
