@@ -365,7 +365,8 @@ def _next_step(adoption: AdoptionSettings, share: int) -> str:
         return f"keep or start your existing workers, watch relay cutover status, and continue with: {step}"
     period_s = adoption.gates.verified
     when = f"After {format_duration(period_s)}" if period_s else "Then"
-    return f"stop your existing workers, unless jobs stay in the table. {when}: relay cutover finish {adoption.name}"
+    step = f"relay cutover finish {adoption.name}"
+    return f"stop your existing workers, unless jobs that cannot move still have to run. {when}: {step}"
 
 
 def _check_new_workers(

@@ -429,3 +429,25 @@ def test_every_librarys_page_has_the_three_steps():
     for library in entry_points(group="outbox_relay.libraries").names - {"table"}:
         anchors = {section.anchor for section in sections((PAGES / f"{library}.md").read_text())}
         assert {FIRST_STEPS, FULL_SHARE_STEPS, LAST_STEPS} <= anchors, library
+
+
+@pytest.mark.parametrize(
+    ("side", "library", "fail"),
+    [
+        (GoodJobSide(), "good_job", "update good_jobs set finished_at = now(), error = 'KeyError' where id = %s"),
+        (
+            SolidQueueSide(),
+            "solid_queue",
+            "insert into solid_queue_failed_executions (job_id, created_at) values (%s, now())",
+        ),
+    ],
+    ids=["good_job", "solid_queue"],
+)
+def test_the_pages_query_counts_the_jobs_that_have_yet_to_run(team, side, library, fail):
+    side.create(team.url)
+    side.add(team.conn, 3)
+    side.add(team.conn, due_in=3600)
+    side.complete(team.conn, side.claim(team.conn))
+    team.conn.execute(fail, [side.claim(team.conn)])
+    (query,) = re.findall(r"select count[^;]+;", (PAGES / f"{library}.md").read_text())
+    assert team.sql(query) == [(2,)]
