@@ -383,6 +383,7 @@ class Library:
         """Return the statement `sample`, without its condition that leaves out the jobs which `skipped` counts.
 
         The default turns off the placeholders `{ordinary}` and `{free}`, which are conditions, and `{reason}`.
+        The relay does not call this method. It remains for adapters that do.
         """
         return self.statement("sample", ordinary=SQL("true"), free=SQL("true"), reason=SQL("null::text"))
 

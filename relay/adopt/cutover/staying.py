@@ -96,7 +96,7 @@ def read_left_out(conn: Connection[Any], adoption: AdoptionSettings) -> DueJobs:
 
 
 def _read_ordinary(conn: Connection[Any], adoption: AdoptionSettings) -> DueJobs:
-    """Return the due jobs of `sample`. A row with a failing expression is included if it is known to be due."""
+    """Return the due jobs of `sample`. Rows with a failing expression are included, unless one fails this query."""
     library = adoption.adapter
     try:
         with conn.transaction():
