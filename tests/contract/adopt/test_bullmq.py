@@ -6,6 +6,8 @@ import psycopg
 import pytest
 
 from relay.adopt.cutover.rollback import restore
+from relay.adopt.cutover.staying import read_left_out
+from relay.adopt.libraries.table_checks import problems
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.table_transfer import move
 from relay.adopt.testing.native import Conn
@@ -48,6 +50,14 @@ class TestBullMq(BullMqSide, Described):
         with_bullmq(url, 'await named("paused").resume()')
         conn.execute("delete from relay.outbox")
         self.check_skipped(url, conn, {"flow": 3, "deduplication": 1, "scheduler": 1, "limit": 2}, ordinary=1)
+
+    def test_excluded_kinds_do_not_fill_the_sample_of_staying_jobs(
+        self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("relay.adopt.cutover.staying.SAMPLE", 1)
+        with_bullmq(url, 'await queue.add("other", {}); await queue.add("unique", {}, {deduplication: {id: "x"}})')
+        adoption = self.adoption(kinds=["unique"])
+        assert (problems(conn, adoption.adapter), len(read_left_out(conn, adoption))) == ([], 1)
 
     @pytest.mark.parametrize("remove", [False, True])
     def test_completed_jobs_are_removed_as_they_ask(

@@ -108,7 +108,8 @@ def test_init_offers_to_record_the_consumer_group(team, to_kafka, table):
     assert tomllib.loads(team.file.read_text())["sinks"][table]["consumer_groups"] == ["shop workers"]
 
 
-def test_init_does_not_insist_on_a_consumer_group(team, to_kafka):
+@pytest.mark.parametrize("answer", ["", "n"])
+def test_init_does_not_insist_on_a_consumer_group(team, to_kafka, answer):
     team.sql(JOBS)
     options = ("--migrate", *to_kafka)
     result = team.relay.run("init", "--table", "jobs", *options, '--set=sink.consumer_groups=["shop"]', "--dry-run")
@@ -116,7 +117,7 @@ def test_init_does_not_insist_on_a_consumer_group(team, to_kafka):
     terminal = team.dialogue(*options)
     while terminal.screen != Facts("consumer group"):
         terminal.answer("y")
-    terminal.answer("", "y")
+    terminal.answer(answer, "y")
     assert "consumer_groups" not in tomllib.loads(team.file.read_text())["sinks"]["jobs"]
 
 
@@ -228,6 +229,10 @@ def test_the_retries_of_a_shadow_copys_original_block_nobody(team, redis_url, re
     team.relay("cutover", "shadow", SOLID, "--off")
     jobs.enqueue({**data, "exception_executions": {"[KeyError]": 1}}, due_in=3600)
     assert team.sql("select count(*) from relay.ledger") == [(1,)]
+    assert [text for text, _ in concerns(team, SOLID) if "KeyError" in text] == []
+    # The copy may also be delivered only after the percentage was raised.
+    team.relay("cutover", "set", SOLID, "100")
+    team.sql("update relay.ledger set at = now()")
     assert [text for text, _ in concerns(team, SOLID) if "KeyError" in text] == []
 
 

@@ -391,8 +391,10 @@ def test_each_command_prints_the_lines_that_the_page_has_for_its_step(team, side
     status = team.relay("cutover", "status", table)
     outputs = [migration.init_output, migration.set_output, status, migration.finish().stdout]
     steps = [code_lines(library, anchor) for anchor in (FIRST_STEPS, FULL_SHARE_STEPS, LAST_STEPS)]
-    steps[0] = steps[0] or {"including `solid_queue_recurring`"}  # Solid Queue's first step has no code.
-    printed = [[all(line in output for line in lines) for lines in steps] for output in outputs]
+    printed = [[lines <= set(map(str.strip, output.splitlines())) for lines in steps] for output in outputs]
+    if not steps[0]:  # Solid Queue's first step has no code.
+        for flags, output in zip(printed, outputs, strict=True):
+            flags[0] = "including `solid_queue_recurring`" in output
     assert printed == [[True, False, False], [False, True, False], [False, True, False], [False, False, True]]
     assert outputs[-1] == Facts("relay docs migrating/tutorial.md#move-recurring-jobs")
 
