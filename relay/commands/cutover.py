@@ -366,7 +366,7 @@ def _next_step(adoption: AdoptionSettings, share: int) -> str:
     period_s = adoption.gates.verified
     when = f"After {format_duration(period_s)}" if period_s else "Then"
     step = f"relay cutover finish {adoption.name}"
-    return f"stop your existing workers, unless jobs that cannot move still have to run. {when}: {step}"
+    return f"stop your existing workers, unless jobs that stay in the table need them. {when}: {step}"
 
 
 def _check_new_workers(
