@@ -2546,6 +2546,26 @@ begin
 end
 $$;
 
+CREATE FUNCTION relay.refuse_old_apply() RETURNS trigger
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if current_setting('relay.knows_services', true) = 'on' then
+    return null;
+  end if;
+  if exists (select from relay.sinks where service is not null) then
+    raise exception using errcode = 'object_not_in_prerequisite_state',
+      message = 'nothing was changed, because services share this database: use relay apply of release 1.23 or later, and upgrade '
+                'to that release if necessary',
+      hint = 'For a change by hand, first run: set local relay.knows_services = on';
+  end if;
+  return null;
+end
+$$;
+
+COMMENT ON FUNCTION relay.refuse_old_apply() IS 'Keeps the apply of an earlier release from changing what a named service has applied.';
+
 CREATE FUNCTION relay.refuse_old_relay() RETURNS trigger
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -2924,6 +2944,7 @@ CREATE TABLE relay.sinks (
     awaits_consumers boolean DEFAULT false NOT NULL,
     history interval,
     fair_by text,
+    service text,
     CONSTRAINT sinks_check CHECK (((paused_at IS NULL) = (paused_reason IS NULL))),
     CONSTRAINT sinks_hand_over_check CHECK ((hand_over > 0)),
     CONSTRAINT sinks_history_check CHECK ((history > '00:00:00'::interval)),
@@ -2955,6 +2976,8 @@ COMMENT ON COLUMN relay.sinks.awaits_consumers IS 'True: a hand-over from this s
 COMMENT ON COLUMN relay.sinks.history IS 'The minimum time for which delivered messages are kept. Null if the sink keeps no history.';
 
 COMMENT ON COLUMN relay.sinks.fair_by IS 'Template for the group of a new message, such as {header.tenant}; null = no groups.';
+
+COMMENT ON COLUMN relay.sinks.service IS 'The service that owns the sink and its routes. Null for the files that name no service.';
 
 CREATE FUNCTION relay.routes_digest() RETURNS text
     LANGUAGE sql STABLE
@@ -2990,7 +3013,7 @@ COMMENT ON FUNCTION relay.run_schedule(name text, tick text, OUT outcome text, O
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 47$$;
+    AS $$select 48$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -3835,6 +3858,13 @@ ALTER TABLE relay.actions ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     CACHE 1
 );
 
+CREATE TABLE relay.adoption_owners (
+    name text NOT NULL,
+    service text NOT NULL
+);
+
+COMMENT ON TABLE relay.adoption_owners IS 'The adoptions of named services. All others belong to the files that name no service.';
+
 CREATE TABLE relay.arrived (
     id bigint NOT NULL,
     sink text NOT NULL,
@@ -3902,10 +3932,13 @@ ALTER TABLE relay.audit ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
 
 CREATE TABLE relay.configurations (
     digest bytea NOT NULL,
-    replaced_at timestamp with time zone
+    replaced_at timestamp with time zone,
+    service text
 );
 
 COMMENT ON TABLE relay.configurations IS 'A hash of the sinks, routes and schedules of each apply, for relay apply --unless-replaced.';
+
+COMMENT ON COLUMN relay.configurations.service IS 'The service that was applied. Null for the files that name no service.';
 
 CREATE TABLE relay.cutover_log (
     id bigint NOT NULL,
@@ -4865,7 +4898,8 @@ CREATE TABLE relay.schedules (
     retry_at timestamp with time zone,
     error text,
     moved_at timestamp with time zone,
-    next_local text
+    next_local text,
+    service text
 );
 
 COMMENT ON TABLE relay.schedules IS 'Messages that relays write at the ticks of cron expressions. From the configuration: relay apply.';
@@ -4879,6 +4913,8 @@ COMMENT ON COLUMN relay.schedules.error IS 'Why next_tick could not be written.'
 COMMENT ON COLUMN relay.schedules.moved_at IS 'The time of its last change. If that lies ahead, the clock has gone back.';
 
 COMMENT ON COLUMN relay.schedules.next_local IS 'next_tick in ISO 8601, by the zone rules of the host that planned it. Earlier releases leave an old value.';
+
+COMMENT ON COLUMN relay.schedules.service IS 'The service that owns the schedule. Null for the files that name no service.';
 
 CREATE VIEW relay.serving AS
  SELECT r.worker,
@@ -5035,6 +5071,9 @@ COMMENT ON COLUMN relay.witnesses.written_at IS 'The time of its last write.';
 
 ALTER TABLE ONLY relay.actions
     ADD CONSTRAINT actions_pkey PRIMARY KEY (id);
+
+ALTER TABLE ONLY relay.adoption_owners
+    ADD CONSTRAINT adoption_owners_pkey PRIMARY KEY (name);
 
 ALTER TABLE ONLY relay.arrived
     ADD CONSTRAINT arrived_pkey PRIMARY KEY (id);
@@ -5307,6 +5346,12 @@ CREATE TRIGGER mark_returned AFTER UPDATE OF priority, fair_group ON relay.outbo
 COMMENT ON TRIGGER mark_returned ON relay.outbox IS 'Priority and fairness: lets claims find a message whose priority or group was changed by hand.';
 
 CREATE TRIGGER place BEFORE INSERT OR UPDATE ON relay.schedules FOR EACH ROW EXECUTE FUNCTION relay.place_schedule();
+
+CREATE TRIGGER refuse_old_apply BEFORE DELETE OR UPDATE OF hi ON relay.routes FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_apply();
+
+CREATE TRIGGER refuse_old_apply BEFORE DELETE ON relay.schedules FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_apply();
+
+CREATE TRIGGER refuse_old_apply BEFORE DELETE OR UPDATE OF max_attempts ON relay.sinks FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_apply();
 
 CREATE TRIGGER refuse_old_relay BEFORE UPDATE OF claim_token ON relay.outbox FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_relay();
 

@@ -30,7 +30,7 @@ existing schema would otherwise lose.
 """
 AFTER: Final = {3: "database/migrate/after_0003", 8: "database/migrate/after_0008"}
 """By version, the statement that an upgrade runs after that migration, for the same purpose as `BEFORE`."""
-LAST_LOCKING: Final = 42
+LAST_LOCKING: Final = 48
 """The last version that changes `relay.claims`, `relay.stuck_keys`, `relay.dead` or `relay.sinks` under a lock that
 blocks relays. An upgrade that includes this version locks all four tables first. Later upgrades leave them readable.
 """
@@ -48,6 +48,8 @@ OUTBOX_WAIT_S: Final = 0.2
 """The `lock_timeout` with which `database/migrate/lock_outbox` waits for the outbox, in seconds."""
 FIRST_CLAIM_FUNCTIONS: Final = 33
 """The first schema version whose relays claim through database functions."""
+FIRST_SERVICES: Final = 48
+"""The first schema version whose relays know which service a sink belongs to."""
 FIRST_UNMARKED: Final = 8
 """The first schema version whose relays do not mark the rows that they claim. An upgrade from an earlier one installs
 guards, so that old and new relays can run side by side.
