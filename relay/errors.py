@@ -5,6 +5,8 @@ from __future__ import annotations
 SETUP_COMMAND = "relay apply --setup"
 RUN_SETUP = f"as the owner, run: {SETUP_COMMAND}"
 """The advice in every error about a missing step of the setup of an adopted table."""
+NAME_SERVICES_FIRST = 'if services share this database, first give each file its own service = "NAME"'
+"""Precedes the advice to apply a missing sink. Another file's apply may have removed it, and would be undone."""
 
 
 class RelayError(Exception):

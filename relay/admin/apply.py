@@ -17,6 +17,8 @@ from psycopg import Connection
 
 from relay.admin import audit, schedules
 from relay.admin.apply_plan import Difference, difference
+from relay.admin.consent import NO_CONSENT, Consent, check_consent
+from relay.admin.ownership import read_owners
 from relay.basics.statements import statement
 from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
@@ -123,8 +125,12 @@ def check_not_replaced(query: Query, settings: Settings, changes: Difference) ->
 
 
 def check_keeps_cutovers(query: Query, settings: Settings) -> None:
-    """Raise `ActionRequired` if the configuration lacks a cut-over whose jobs only the relays take."""
-    params = {"configured": list(settings.sources.at("adopt") or ())}
+    """Raise `ActionRequired` if the configuration lacks a cut-over of its service whose jobs only relays take."""
+    owners = read_owners(lambda sql: query(sql, {}), settings.service)
+    foreign_names = [
+        name for (type_, name), owner in owners.items() if type_ == "adoption" and owner != settings.service
+    ]
+    params = {"configured": [*(settings.sources.at("adopt") or ()), *foreign_names]}
     for (name,) in query(statement("admin/apply/dropped_cutovers"), params):
         raise ActionRequired(
             f'the cut-over "{name}" is at 100%, but this configuration has no [adopt.{name}]. If your existing workers '
@@ -141,8 +147,9 @@ def apply(
     may_remove: Collection[tuple[str, ...]] | None = None,
     keep_history: Collection[str] = (),
     unless_replaced: bool = False,
+    consent: Consent = NO_CONSENT,
 ) -> Difference:
-    """Make the database's sinks, routes and schedules match `settings`, in one transaction. Return the changes.
+    """Make the service's sinks, routes and schedules match `settings`, in one transaction. Return the changes.
 
     It also begins the sink switches that the new routes need, and writes to the audit log.
 
@@ -151,37 +158,44 @@ def apply(
         may_remove: the entries of `Difference.removed` that the user has confirmed. None allows all.
         keep_history: as in `difference`.
         unless_replaced: refuse to go back to a configuration that a later apply has replaced.
+        consent: what the apply may do to other services.
 
     Raises:
         FileReplaced: only with `unless_replaced`; nothing was changed.
         UsageError: the file has a route twice, or no sink at all while the database has some.
-        ActionRequired: messages would be left without their sink or in a wrong shard; nothing was changed.
+        ActionRequired: messages would be left without their sink or in a wrong shard, or `consent` does not
+            suffice; nothing was changed.
         RelayError: something that is not in `may_remove` would be removed; nothing was changed.
     """
     changes = difference(database.query, settings, keep_history=keep_history)
     if not changes:
         return changes
     # Check without locks first: counting may be slow, and a refusal should not make writers wait.
+    check_consent(database.query, changes, consent)
     check_no_stranded_messages(database.query, changes)
-    return retry_for_locks(
-        lambda: _apply(database, settings, may_remove, keep_history, unless_replaced), database, on_notice
-    )
+    work = partial(_apply, database, settings, may_remove, keep_history, unless_replaced, consent)
+    return retry_for_locks(work, database, on_notice)
 
 
 def add_missing(database: Database, settings: Settings, sinks: Collection[str], on_notice: NoticeCallback) -> None:
-    """Apply `settings` to a database without sinks. Any other database only gets those of `sinks` that it lacks.
+    """Apply `settings` if their service has no sinks. Otherwise add only those of `sinks` that the database lacks.
 
-    Existing rows are never changed or removed. Routes are added only to a database without sinks, because an outdated
-    route next to the current routes would duplicate messages.
+    Existing rows are never changed or removed. Routes are added only for a service without sinks, because an outdated
+    route next to the current routes would duplicate messages. Nothing is added that needs a `Consent`.
+
+    Raises:
+        ActionRequired: relays of an older release prevent the first named service.
     """
 
     def additions(query: Callable[[LiteralString], Iterable[tuple[Any, ...]]]) -> Difference:
         changes = difference(query, settings)
         has_only_additions = not any(old for old, _ in (*changes, *changes.schedules))
-        if has_only_additions and not list(query(statement("admin/apply/configured_sinks"))):
+        has_sinks = any(owner == settings.service for _, owner in query(statement("admin/services/sinks")))
+        if has_only_additions and not (has_sinks or changes.transfers or changes.overlaps):
             return changes
         new_sinks = [change for change in changes.sinks if not change.old and change.new and change.new.name in sinks]
-        return Difference(new_sinks, [], [], [])
+        new_adoptions = [change for change in changes.adoptions if not change.old]
+        return Difference(new_sinks, [], [], [], service=settings.service, adoptions=new_adoptions)
 
     def write() -> None:
         with database.transaction() as conn:
@@ -194,7 +208,8 @@ def add_missing(database: Database, settings: Settings, sinks: Collection[str], 
             schedules.store(conn, changes.schedules)
             audit.record(conn, len(lines := changes.summary()), changes=lines)
 
-    if additions(database.query):
+    if planned_changes := additions(database.query):
+        check_consent(database.query, planned_changes, NO_CONSENT)
         retry_for_locks(write, database, on_notice)
 
 
@@ -261,6 +276,7 @@ def _apply(
     may_remove: Collection[tuple[str, ...]] | None,
     keep_history: Collection[str],
     unless_replaced: bool,
+    consent: Consent,
 ) -> Difference:
     with database.transaction() as conn:
 
@@ -272,6 +288,7 @@ def _apply(
         changes = difference(partial(conn.execute, binary=True), settings, keep_history=keep_history)
         if unless_replaced:
             check_not_replaced(query, settings, changes)
+        check_consent(query, changes, consent)
         if may_remove is not None and not changes.removed <= set(may_remove):
             raise RelayError("the database was changed meanwhile; nothing was applied: run it again")
         if changes.switches or any(_can_strand_messages(change.old, change.new) for change in changes.sinks):
@@ -279,9 +296,17 @@ def _apply(
             check_no_stranded_messages(query, changes)
         _write(conn, changes)
         schedules.store(conn, changes.schedules)
-        conn.execute(statement("admin/apply/remember"), dict(zip(("before", "digest"), changes.digests, strict=True)))
+        _remember(conn, changes)
         audit.record(conn, len(lines := changes.summary()), changes=lines)
     return changes
+
+
+def _remember(conn: Connection[Any], changes: Difference) -> None:
+    """Record the applied configuration, and those that it replaces."""
+    before, digest = changes.digests
+    conn.execute(statement("admin/apply/remember"), {"before": before, "digest": digest, "service": changes.service})
+    if former_owners := set(changes.transfers.values()):
+        conn.execute(statement("admin/services/mark_replaced"), {"services": list(former_owners)})
 
 
 def _can_strand_messages(old: Any, new: Any) -> bool:
@@ -327,20 +352,22 @@ def check_no_stranded_messages(query: Query, changes: Difference) -> None:
 
 
 def _write(conn: Connection[Any], changes: Difference) -> None:
-    """Write the sinks and routes of `changes`, and begin its sink switches.
+    """Write the sinks, routes and adoptions of `changes`, and begin its sink switches.
 
     Statements without rows are skipped, because each one recompiles the routes.
     """
     rows_by_statement: dict[str, list[Any]] = {
-        "write_sinks": [new for _, new in changes.sinks if new],
-        "delete_routes": [old for old, new in changes.routes if not new],
-        "write_routes": [new for _, new in changes.routes if new],
-        "delete_sinks": [old for old, new in changes.sinks if not new],
+        "apply/write_sinks": [new for _, new in changes.sinks if new],
+        "apply/delete_routes": [old for old, new in changes.routes if not new],
+        "apply/write_routes": [new for _, new in changes.routes if new],
+        "apply/delete_sinks": [old for old, new in changes.sinks if not new],
+        "services/write_adoptions": [new for _, new in changes.adoptions if new and new.service],
+        "services/delete_adoptions": [old for old, new in changes.adoptions if not (new and new.service)],
     }
     for name, rows in rows_by_statement.items():
         if rows:
             columns = {column: [getattr(row, column) for row in rows] for column in rows[0]._fields}
-            conn.execute(statement(f"admin/apply/{name}"), columns)
+            conn.execute(statement(f"admin/{name}"), columns)
     for switch in changes.switches:
         patterns = {"old_kinds": [*map(like, switch.old_kinds)], "new_kinds": [*map(like, switch.new_kinds)]}
         conn.execute(

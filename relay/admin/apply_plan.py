@@ -6,18 +6,19 @@ import hashlib
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import product
-from typing import Any, Generic, LiteralString, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
+from relay.admin.ownership import AdoptionRow, OwnedName, Owners, Query
+from relay.admin.routes import Overlap, RouteRow, new_overlaps
 from relay.admin.schedules import ScheduleRow
 from relay.basics.statements import statement
-from relay.config.settings import Settings
+from relay.config.settings import Settings, SinkSettings
 from relay.errors import UsageError
 
-Query = Callable[[LiteralString], Iterable[tuple[Any, ...]]]
-T = TypeVar("T", bound="SinkRow | RouteRow | ScheduleRow")
+T = TypeVar("T", bound="SinkRow | RouteRow | ScheduleRow | AdoptionRow")
 
 
 class SinkRow(NamedTuple):
@@ -33,24 +34,11 @@ class SinkRow(NamedTuple):
     history: float | None = None
     """Seconds for which delivered messages are kept. None keeps none."""
     fair_by: str | None = None
+    service: str | None = None
 
     @property
     def key(self) -> tuple[Any, ...]:
         return (self.name,)
-
-
-class RouteRow(NamedTuple):
-    """A row of `relay.routes`: kinds that match the pattern `kind` go to `sink`, for the buckets `[lo, hi)`."""
-
-    kind: str
-    sink: str
-    lo: int
-    hi: int
-    shadow: bool
-
-    @property
-    def key(self) -> tuple[Any, ...]:
-        return (self.kind, self.sink, self.lo)
 
 
 class RowChange(NamedTuple, Generic[T]):
@@ -76,7 +64,10 @@ class PlannedSwitch(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The changes that an apply writes. It is false if there are none."""
+    """The changes that an apply writes. It is false if there are none.
+
+    The rows of other services are left out, unless the file has their names.
+    """
 
     sinks: list[RowChange[SinkRow]]
     routes: list[RowChange[RouteRow]]
@@ -86,10 +77,23 @@ class Difference:
     schedules: list[RowChange[ScheduleRow]] = field(default_factory=list)
     digests: tuple[bytes, bytes] = (b"", b"")
     """The digests of the sinks, routes and schedules that the database has, and of those that the file has."""
+    service: str | None = None
+    adoptions: list[RowChange[AdoptionRow]] = field(default_factory=list)
+    """The changes to the owners of adoptions. There are none while no service has a name."""
+    overlaps: list[Overlap] = field(default_factory=list)
+    """The overlaps with the routes of other services that these changes create."""
 
     def __iter__(self) -> Iterator[RowChange[SinkRow] | RowChange[RouteRow]]:
         yield from self.sinks
         yield from self.routes
+
+    @property
+    def transfers(self) -> Owners:
+        """The present owner of each name in the file that belongs to another service."""
+        owners = {OwnedName("sink", old.name): old.service for old, _ in self.sinks if old}
+        owners |= {OwnedName("schedule", old.name): old.service for old, _ in self.schedules if old}
+        owners |= {OwnedName("adoption", old.name): old.service for old, _ in self.adoptions if old}
+        return {name: owner for name, owner in owners.items() if owner != self.service}
 
     @property
     def removed(self) -> set[tuple[str, ...]]:
@@ -122,11 +126,11 @@ class Difference:
         return sorted({sink for (sink, _), buckets in _only_in(self.replaced, self.wanted).items() if buckets})
 
     def summary(self) -> list[str]:
-        """Return a line for each changed sink, route and schedule, for the audit log."""
-        return [_summary(old, new) for old, new in (*self, *self.schedules)]
+        """Return a line for each changed sink, route, schedule and adoption, for the audit log."""
+        return [_summary(old, new) for old, new in (*self, *self.schedules, *self.adoptions)]
 
     def __bool__(self) -> bool:
-        return bool(self.sinks or self.routes or self.schedules)
+        return bool(self.sinks or self.routes or self.schedules or self.adoptions)
 
 
 def _summary(old: Any, new: Any) -> str:
@@ -134,7 +138,8 @@ def _summary(old: Any, new: Any) -> str:
     if isinstance(row, RouteRow):
         title = f"route {row.kind} -> {row.sink}, share {row.lo} to {row.hi}"
     else:
-        title = f"{'sink' if isinstance(row, SinkRow) else 'schedule'} {row.name}"
+        noun = {SinkRow: "sink", ScheduleRow: "schedule", AdoptionRow: "adoption"}[type(row)]
+        title = f"{noun} {row.name}"
     if not (old and new):
         return f"{'added' if new else 'removed'} {title}"
     # A schedule's message may hold secrets, so its values are left out.
@@ -147,7 +152,7 @@ def _summary(old: Any, new: Any) -> str:
 
 
 def difference(query: Query, settings: Settings, *, keep_history: Collection[str] = ()) -> Difference:
-    """Return the changes that would make the database match `settings`. Nothing is written.
+    """Return the changes that would make the rows of the file's service match `settings`. Nothing is written.
 
     Routes to a sink that `relay replay` is seeding are left out.
 
@@ -158,48 +163,87 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     Raises:
         UsageError: the file has a route twice, or no sink at all while the database has some.
     """
-    old_sinks = list(map(SinkRow._make, query(statement("admin/apply/configured_sinks"))))
-    if old_sinks and not settings.sinks:
+    service = settings.service
+    all_sinks = list(map(SinkRow._make, query(statement("admin/apply/configured_sinks"))))
+    has_services = bool(service) or any(sink.service for sink in all_sinks)
+    if (all_sinks or service) and not settings.sinks and not (has_services and _retires_service(settings)):
         raise UsageError("expected sinks in the configuration, got none: is it the right file, and where it should be?")
-    sinks = [
-        SinkRow(
-            sink.name,
-            sink.shards,
-            sink.max_attempts,
-            sink.schedule_ahead_s,
-            sink.strict,
-            sink.awaits_consumers,
-            sink.history and round(sink.history, 6),
-            sink.fair_by,
-        )
-        for sink in settings.sinks.values()
-    ]
+    sinks = [_sink_row(sink, service) for sink in settings.sinks.values()]
     routes = [RouteRow(route.kind, route.sink, *route.share, route.shadow) for route in settings.routes]
-    schedules = [ScheduleRow.of(name, schedule) for name, schedule in settings.schedules.items()]
-    digest = _digest(sinks, routes, schedules)
-    sinks = _with_history_kept(sinks, [sink for sink in old_sinks if sink.name in keep_history])
+    schedules = [ScheduleRow.of(name, schedule, service) for name, schedule in settings.schedules.items()]
+    digest = _digest(service, sinks, routes, schedules)
     for (kind, name, low), count in Counter(route.key for route in routes).items():
         if count > 1:
             raise UsageError(f"expected one route for kind {kind}, sink {name} and share from {low}, got several")
+
+    old_sinks = [sink for sink in all_sinks if sink.service == service or sink.name in settings.sinks]
+    other_sinks = {sink.name: sink.service for sink in set(all_sinks) - set(old_sinks)}
+    all_routes = list(map(RouteRow._make, query(statement("admin/apply/configured_routes"))))
+    old_routes = [route for route in all_routes if route.sink not in other_sinks]
+    other_routes = {route: other_sinks[route.sink] for route in sorted(all_routes) if route.sink in other_sinks}
+    all_schedules = map(ScheduleRow._make, query(statement("admin/schedules/configured")))
+    old_schedules = [row for row in all_schedules if row.service == service or row.name in settings.schedules]
+
+    sinks = _with_history_kept(sinks, [sink for sink in old_sinks if sink.name in keep_history])
     # A sink that is being seeded gets its routes when it joins the live stream.
     seeded_sinks = {name for (name,) in query(statement("history/replay/seeded"))}
     routes = [route for route in routes if route.sink not in seeded_sinks]
-    old_routes = list(map(RouteRow._make, query(statement("admin/apply/configured_routes"))))
     # Removed sinks count too: such a sink is empty, but its buckets may still wait for a third sink.
     ordered_sinks = {name for (name,), sink in _by_key([*old_sinks, *sinks]).items() if sink.shards}
-    old_schedules = list(map(ScheduleRow._make, query(statement("admin/schedules/configured"))))
     return Difference(
         _changes(old_sinks, sinks),
         _changes(old_routes, routes),
         routes,
         _switches(old_routes, routes, ordered_sinks),
         _changes(old_schedules, schedules),
-        (_digest(old_sinks, old_routes, old_schedules), digest),
+        (_digest(service, old_sinks, old_routes, old_schedules), digest),
+        service,
+        _adoption_changes(query, settings) if has_services else [],
+        new_overlaps(old_routes, routes, other_routes),
     )
 
 
-def _digest(*tables: Iterable[SinkRow | RouteRow | ScheduleRow]) -> bytes:
-    """Return a hash of the rows that does not depend on their order.
+def _retires_service(settings: Settings) -> bool:
+    """Return whether the file has only an empty `[sinks]`, which tells it from a file that is missing."""
+    return settings.sources.at("sinks") == {} and not (settings.schedules or settings.sources.at("adopt"))
+
+
+def _sink_row(sink: SinkSettings, service: str | None) -> SinkRow:
+    return SinkRow(
+        sink.name,
+        sink.shards,
+        sink.max_attempts,
+        sink.schedule_ahead_s,
+        sink.strict,
+        sink.awaits_consumers,
+        sink.history and round(sink.history, 6),
+        sink.fair_by,
+        service,
+    )
+
+
+def _adoption_changes(query: Query, settings: Settings) -> list[RowChange[AdoptionRow]]:
+    """Return the adoptions that the file's service gains, and those that it gives up.
+
+    It keeps a name that the file has dropped for as long as a cut-over or a watched table uses that name.
+    """
+    service = settings.service
+    configured_names = settings.sources.at("adopt") or ()
+    known_adoptions = {name: (owner, is_used) for name, owner, is_used in query(statement("admin/services/adoptions"))}
+    changes: list[RowChange[AdoptionRow]] = []
+    for name, (owner, is_used) in sorted(known_adoptions.items()):
+        if name in configured_names and owner != service:
+            changes.append(RowChange(AdoptionRow(name, owner), AdoptionRow(name, service)))
+        elif service and owner == service and not (is_used or name in configured_names):
+            changes.append(RowChange(AdoptionRow(name, owner), None))
+    if service:
+        new_names = [name for name in configured_names if name not in known_adoptions]
+        changes += [RowChange(None, AdoptionRow(name, service)) for name in new_names]
+    return changes
+
+
+def _digest(service: str | None, *tables: Iterable[SinkRow | RouteRow | ScheduleRow]) -> bytes:
+    """Return a hash of a service's rows that does not depend on their order.
 
     Unset columns are left out, so that a column added by a new release does not change the hash.
     """
@@ -211,6 +255,8 @@ def _digest(*tables: Iterable[SinkRow | RouteRow | ScheduleRow]) -> bytes:
         for table in tables
         for row in table
     ]
+    if service:
+        rows.append(service)  # Services without rows must have different hashes too.
     return hashlib.sha256("\n".join(sorted(rows)).encode()).digest()
 
 

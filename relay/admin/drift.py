@@ -12,7 +12,10 @@ from typing import Any, Final
 
 from pydantic import BaseModel, ValidationError
 
-from relay.admin.apply_plan import Difference, RouteRow, SinkRow, difference
+from relay.admin.apply_plan import Difference, SinkRow, difference
+from relay.admin.ownership import NAME_CONFLICT_REMEDY, SEE_SERVICES, describe_owners
+from relay.admin.routes import RouteRow
+from relay.admin.scope import Scope
 from relay.basics.statements import statement
 from relay.config.interpolation import variable_text
 from relay.config.load import reload_stored
@@ -26,6 +29,10 @@ MAX_DIFFERENCES: Final = 5
 APPLY: Final = "If this configuration is the right one, run: relay apply"
 APPLY_WHOLE: Final = "This configuration is partial. Make it agree with the complete one, and there run: relay apply"
 DEPLOY: Final = "A later apply has replaced this configuration. Deploy the later one, or to go back, run: relay apply"
+NAME_SERVICE: Final = (
+    "The database has another configuration. If that is a newer one, deploy it. If it belongs to another service, add "
+    f'a line such as service = "billing" to the top of this file before you apply it, and {SEE_SERVICES}'
+)
 
 
 class Drift(BaseModel):
@@ -38,6 +45,7 @@ class Drift(BaseModel):
     """True if the database has this whole configuration in effect."""
     applied_at: float | None = None
     """The time of the last apply before the comparison, in seconds since 1970."""
+    service: str | None = None
 
     def text(self, sinks: Collection[str] = ()) -> str:
         """Describe the differences that concern `sinks`, or all of them, with the remedy. Empty if there are none."""
@@ -49,36 +57,59 @@ class Drift(BaseModel):
 def find_drift(database: Database, loaded_settings: BaseSettings, own_relay: str | None = None) -> Drift:
     """Read the configuration again, and compare it with the database. Raises as `Database.query` does."""
     settings, is_valid = reload_stored(loaded_settings)
-    if not settings.sinks:
-        return Drift()
+    drift = _compare(database, settings, own_relay, is_valid=is_valid) if settings.sinks else Drift()
+    return drift.model_copy(update={"service": settings.service})
+
+
+def _compare(database: Database, settings: Settings, own_relay: str | None, *, is_valid: bool) -> Drift:
     try:
         changes = difference(database.query, settings)
     except UsageError as error:
         return Drift(differences=[(None, str(error))], remedy="Correct that, and run: relay apply")
-    if not changes:
+    # Relays record the owners of their adoptions, so a new adoption needs no apply.
+    if not (changes.sinks or changes.routes or changes.schedules or changes.transfers):
         return Drift(is_applied=True)
-    ((applied_at, applied_s, is_last),) = database.query(
-        statement("admin/drift/last_apply"), {"digest": changes.digests[1]}
-    )
+    params = {"digest": changes.digests[1], "service": settings.service, "relay": own_relay}
+    ((applied_at, applied_s, is_last),) = database.query(statement("admin/drift/last_apply"), params)
+    replacements = database.query(statement("admin/apply/replaced"), params)
+    is_overdue = bool(replacements) and replacements[0][0] >= ROLLOUT_S
+    if changes.transfers:
+        if replacements and not is_overdue:
+            return Drift()
+        conflict = (None, describe_owners(changes.transfers))
+        return Drift(differences=[conflict], remedy=NAME_CONFLICT_REMEDY, applied_at=applied_at)
+
     lacks_sinks = any(new is None for _, new in changes.sinks)
     is_partial = not is_last and (lacks_sinks or not is_valid or bool(changes.routes and not settings.routes))
     # If another relay runs the applied configuration, then this configuration is only older or partial.
-    is_deployed = any(report.is_applied for relay, report in read_reports(database).items() if relay != own_relay)
-    replacements = database.query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})
+    is_deployed = any(
+        report.is_applied and report.service == settings.service
+        for relay, report in read_reports(database).items()
+        if relay != own_relay
+    )
     # Applies record only complete configurations, so a partial configuration may be outdated without a record.
     is_rollout = (bool(replacements) or is_partial) and applied_s is not None and applied_s < ROLLOUT_S
     if replacements and is_rollout and _applies_at_start(settings):
         # A host that applies at start runs the new configuration immediately. A relay that starts later with the
         # replaced configuration therefore indicates a revert whose apply was skipped, unless another relay still runs
         # the applied configuration.
-        ((is_rollout,),) = database.query(statement("admin/drift/started_before_apply"), {"relay": own_relay})
-    if is_rollout or (replacements and is_deployed):
+        ((is_rollout,),) = database.query(statement("admin/drift/started_before_apply"), params)
+    # Two services without names remove each other's sinks, which looks like a rollout that never ends.
+    misses_sinks = not settings.service and any(old is None for old, _ in changes.sinks)
+    if (is_rollout or (replacements and is_deployed)) and not (misses_sinks and is_overdue):
         return Drift()
     differences = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
-    remedy = DEPLOY if replacements else APPLY_WHOLE if is_partial else APPLY
-    if replacements and _applies_at_start(settings):
-        remedy += ", without OUTBOX_RELAY_APPLY_UNLESS_REPLACED"
+    if misses_sinks and (is_overdue or lacks_sinks):
+        remedy = NAME_SERVICE
+    else:
+        remedy = _remedy(settings, is_replaced=bool(replacements), is_partial=is_partial)
     return Drift(differences=differences, remedy=remedy, is_applied=is_last and not differences, applied_at=applied_at)
+
+
+def _remedy(settings: Settings, *, is_replaced: bool, is_partial: bool) -> str:
+    if not is_replaced:
+        return APPLY_WHOLE if is_partial else APPLY
+    return f"{DEPLOY}, without OUTBOX_RELAY_APPLY_UNLESS_REPLACED" if _applies_at_start(settings) else DEPLOY
 
 
 def read_reports(database: Database) -> dict[str, Drift]:
@@ -90,14 +121,12 @@ def read_reports(database: Database) -> dict[str, Drift]:
     return reports
 
 
-def drift_problems(database: Database, settings: BaseSettings | None, sinks: Collection[str] = ()) -> list[str]:
-    """Return a line for each distinct drift of the running relays, and of `settings` if they are given."""
+def drift_problems(
+    database: Database, settings: BaseSettings | None, sinks: Collection[str] = (), scope: Scope | None = None
+) -> list[str]:
+    """Return a line for each distinct drift of the running relays in `scope`, and of `settings` if they are given."""
     try:
-        ((applied_at, *_),) = database.query(statement("admin/drift/last_apply"), {"digest": b""})
-        # A relay takes some seconds to notice an apply, and a deployment may run its check at once.
-        reports = {
-            name: report for name, report in read_reports(database).items() if report.applied_at in (None, applied_at)
-        }
+        reports = _current_reports(database, scope or Scope())
         local_drift = find_drift(database, settings).text(sinks) if settings else ""
     except DatabaseUnavailable:
         raise
@@ -106,6 +135,16 @@ def drift_problems(database: Database, settings: BaseSettings | None, sinks: Col
     lines = describe_reports(reports, sinks)
     is_new = local_drift and not any(line.endswith(local_drift) for line in lines)
     return [*lines, f"the configuration here is not in effect: {local_drift}"] if is_new else lines
+
+
+def _current_reports(database: Database, scope: Scope) -> dict[str, Drift]:
+    """Return the reports since their service's last apply. A deployment may run its check before relays notice that."""
+    reports = {name: report for name, report in read_reports(database).items() if scope.has_service(report.service)}
+    applied_at = {
+        service: database.query(statement("admin/drift/last_apply"), {"digest": b"", "service": service})[0][0]
+        for service in {report.service for report in reports.values()}
+    }
+    return {name: report for name, report in reports.items() if report.applied_at in (None, applied_at[report.service])}
 
 
 def describe_reports(reports: dict[str, Drift], sinks: Collection[str] = ()) -> list[str]:

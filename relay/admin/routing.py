@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from relay.admin.apply_plan import RouteRow
+from relay.admin.routes import RouteRow
 from relay.basics.statements import statement
 from relay.database.connection import Database
 

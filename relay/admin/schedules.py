@@ -34,17 +34,18 @@ class ScheduleRow(NamedTuple):
     dedupe_key: str | None
     on_duplicate: str | None
     expires_after: float | None
+    service: str | None = None
 
     @property
     def key(self) -> tuple[Any, ...]:
         return (self.name,)
 
     @classmethod
-    def of(cls, name: str, schedule: Schedule) -> ScheduleRow:
+    def of(cls, name: str, schedule: Schedule, service: str | None = None) -> ScheduleRow:
         values: dict[str, Any] = dict(schedule)
         values |= {"payload": json_text(schedule.payload), "headers": json_text(schedule.headers)}
         values["expires_after"] = schedule.expires_after and round(schedule.expires_after, 6)
-        return cls(name=name, ordering_key=values.pop("key"), **values)
+        return cls(name=name, ordering_key=values.pop("key"), service=service, **values)
 
 
 class ScheduleStatus(NamedTuple):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from relay.admin import audit
+from relay.admin.scope import Scope
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.key_paths import nearest
@@ -57,12 +58,12 @@ def tables_with_copies(database: Database, sources: Sources) -> list[str]:
     return [*tables, *invalid_sections]
 
 
-def forget(database: Database, table: str) -> str:
+def forget(database: Database, table: str, scope: Scope) -> str:
     """Delete a table's registrations whose trigger or adoption is gone. Return the table's qualified name.
 
     Raises:
         UsageError: no watched table has this name, or tables in several schemas have it.
-        ActionRequired: the table still has its trigger, or a running relay has its adoption.
+        ActionRequired: the table still has its trigger, a running relay has its adoption, or another service has.
     """
     watched_tables: list[str] = [name for (name,) in database.query(statement("admin/source_tables/names"))]
     requested_name = table.replace('"', "")
@@ -74,6 +75,9 @@ def forget(database: Database, table: str) -> str:
     # A name with capitals is stored with quotes for a trigger, and without them for an adoption.
     if len({name.replace('"', "") for name in matches}) != 1:
         raise UsageError(f'expected one source table ({nearest(table, matches or watched_tables)}), got "{table}"')
+    for watched in read_adopted(database) if scope.foreign_adoptions else ():
+        if watched.name in matches and not scope.has_adoption(watched.adoption):
+            raise ActionRequired(f"{watched.title} belongs to another service: use that service's configuration")
     deleted_rows = [_delete_registrations(database, name) for name in matches]
     if not any(deleted_rows):
         raise ActionRequired(

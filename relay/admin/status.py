@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from relay.admin import holds
 from relay.admin.holds import ActiveHold
 from relay.admin.schedules import ScheduleStatus, read_schedules
+from relay.admin.scope import Scope
 from relay.basics.statements import statement, statement_names
 from relay.claims.outages.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
@@ -54,6 +55,8 @@ class SinkStatus(NamedTuple):
     """Seconds since the sink was paused. None if it is not paused."""
     expired: int = 0
     """Expired messages. They are stored in `relay.dead`, but not counted in `dead`."""
+    service: str | None = None
+    """The named service that the sink belongs to."""
 
     @property
     def circuit(self) -> str:
@@ -94,6 +97,17 @@ class Status:
     bottlenecks: dict[str, Bottleneck] = field(default_factory=dict)
     """The last stored diagnosis of each sink that was behind, by name."""
 
+    def within(self, scope: Scope) -> Status:
+        """Return this snapshot without the sinks and relays of other services."""
+        relays = [relay for relay in self.inventory if scope.has_service(relay.service)]
+        return replace(
+            self,
+            sinks=[sink for sink in self.sinks if scope.has_sink(sink.name)],
+            unavailable=[destination for destination in self.unavailable if scope.has_sink(destination.sink)],
+            inventory=relays,
+            relays=len(relays),
+        )
+
     def remarks(self) -> list[str]:
         """Return a line for each group of messages or destinations that the lists of this snapshot leave out."""
         lines = {
@@ -126,7 +140,7 @@ class Status:
             problems.append(f"no relay runs; messages that are due: {due:,}; start one: relay run")
         if not any(sink.known for sink in self.sinks):
             problems.append(
-                "the database has no sinks, so nothing is delivered: relay apply writes those of the configuration"
+                "the database has no sinks for this configuration, so nothing is delivered: relay apply writes them"
             )
         for sink in self.sinks:
             if not sink.known:
@@ -184,6 +198,8 @@ class RelayStatus(NamedTuple):
     """
     schema_version: int | None = None
     """The newest schema that its release knows. None for a release before 1.0."""
+    service: str | None = None
+    """The service that its configuration names."""
 
 
 class VersionWarning(NamedTuple):
@@ -219,7 +235,8 @@ def read_status(database: Database) -> Status:
     rows = [_with_oldest_age(SinkStatus(*row[:-3]), ages) for row in sink_rows]
     unrouted = next(row for row in rows if row.name == UNROUTED)
     relays = read_relays(database)
-    sinks = [row for row in rows if row.name != UNROUTED]
+    services = dict(database.query(statement("admin/services/sinks")))
+    sinks = [row._replace(service=services.get(row.name)) for row in rows if row.name != UNROUTED]
     limits = read_limit_states(database, [sink.name for sink in sinks])
     unavailable = count_waiting(database, messages=None, ready={sink.name: sink.due + sink.claimed for sink in sinks})
     return Status(
@@ -257,7 +274,7 @@ def read_relays(database: Database) -> list[RelayStatus]:
 
 
 def _relay(row: tuple[Any, ...]) -> RelayStatus:
-    worker, host, version, up_seconds, seen_seconds, sinks, adoptions, schema_version = row
+    worker, host, version, up_seconds, seen_seconds, sinks, adoptions, schema_version, service = row
     reasons = {name: report["waits"] for name, report in sorted(json.loads(sinks or "{}").items())}
     waits = {name: reason for name, reason in reasons.items() if reason is not None}
     served_sinks = [name for name in reasons if name not in waits]
@@ -271,6 +288,7 @@ def _relay(row: tuple[Any, ...]) -> RelayStatus:
         waits,
         json.loads(adoptions or "{}"),
         schema_version,
+        service,
     )
 
 

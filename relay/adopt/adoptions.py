@@ -51,6 +51,7 @@ class Adoptions:
         only: the names of the sinks that this process serves; empty: all.
         floors: returns the parameters of `sql/maintenance/floors.sql`.
         health: returns the state of a sink by its name.
+        service: returns the relay's service.
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class Adoptions:
         only: Collection[str] = (),
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
         health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
+        service: Callable[[], str | None] = lambda: None,
     ) -> None:
         self._config_problems = settings.broken_adoptions
         self._served_invalid_names = [
@@ -84,6 +86,7 @@ class Adoptions:
                 routed_to=() if adoption.sink else settings.sinks.values(),
                 health=health,
                 floors=floors,
+                service=service,
             )
             for name, adoption in settings.adopt.items()
             if not only or adoption.sink in only
@@ -201,13 +204,17 @@ class Adoptions:
         return {**invalid_adoptions, **{name: mover.last_round.problem for name, mover in self._movers.items()}}
 
     def shown(self) -> Mapping[str, Mapping[str, Any]]:
-        """Return the fields that `relay status` shows, by adoption name."""
+        """Return the fields that `relay status` shows, by adoption name.
+
+        An adoption with another service's name is left out, because its report would fail that service's checks.
+        """
+        own_movers = {name: mover for name, mover in self._movers.items() if not mover.ownership.is_foreign}
         invalid_adoptions = {
             name: {"waits": "; ".join(problems), "has_failed": True} for name, problems in self._config_problems.items()
         }
         return {
             **invalid_adoptions,
-            **{name: {**mover.shown(), **self._backlogs[name].shown()} for name, mover in self._movers.items()},
+            **{name: {**mover.shown(), **self._backlogs[name].shown()} for name, mover in own_movers.items()},
         }
 
 

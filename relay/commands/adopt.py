@@ -101,10 +101,11 @@ def forget(options: Globals, table: str, as_json: bool) -> None:
     that a finished cut-over has kept for its head start.
     """
     from relay.admin import source_tables
+    from relay.admin.scope import Scope
     from relay.adopt.cutover import head_start
 
-    with database_of(options, "relay adopt forget") as (database, _):
-        name = source_tables.forget(database, table)
+    with database_of(options, "relay adopt forget") as (database, settings):
+        name = source_tables.forget(database, table, Scope.of(database, settings))
         head_start.drop_unused(database, name, print_notice)
     print_result(f"{name} is no longer expected to feed the relay", {"forgotten": name}, as_json=as_json)
 

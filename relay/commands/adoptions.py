@@ -29,7 +29,9 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
     Raises:
         UsageError: no such adoption is configured.
         ConfigError: the adoption is invalid, or has no `sink`.
+        NameTaken: the adoption or its sink belongs to another service.
     """
+    from relay.admin.ownership import claim_adoption
     from relay.adopt.libraries import table_checks
     from relay.config.adoptions import usable_adoption
     from relay.config.key_paths import nearest
@@ -41,6 +43,7 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
         adoption = usable_adoption(settings.sources, name)
         if adoption.sink is None:
             raise ConfigError([f"adopt.{name}.sink: expected a configured sink, as a cut-over needs one, got nothing"])
+        claim_adoption(database, settings.service, name, adoption.sink)
         with database.transaction() as conn:
             # Configure the adapter for the installed version of its library. Problems with the tables are ignored here,
             # because each cut-over step reports them.

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from relay.commands import Globals
+from relay.commands.apply_output import kept_line, loss_line, show
 from relay.commands.connection import database_of
 from relay.commands.options import VariableOption, duration, reason
 from relay.commands.output import confirm, print_json, print_notice, print_result
@@ -19,9 +19,8 @@ from relay.errors import ConfigError
 from relay.runtime.terminal import counted
 
 if TYPE_CHECKING:
-    from relay.admin.apply import HistoryLoss, LeftBehind
+    from relay.admin.apply import HistoryLoss
     from relay.admin.apply_plan import Difference
-    from relay.admin.schedules import ScheduleRow
     from relay.config.settings import Settings
     from relay.database.connection import Database
 
@@ -64,6 +63,20 @@ if TYPE_CHECKING:
     cls=VariableOption,
     help="Accept a configuration that lacks the adoption of an unfinished cut-over at 100%.",
 )
+@click.option(
+    "--take-ownership",
+    is_flag=True,
+    envvar="OUTBOX_RELAY_APPLY_TAKE_OWNERSHIP",
+    cls=VariableOption,
+    help="Take over the file's sinks, schedules and adoptions from another service, whose relays stop serving them.",
+)
+@click.option(
+    "--allow-overlap",
+    is_flag=True,
+    envvar="OUTBOX_RELAY_APPLY_ALLOW_OVERLAP",
+    cls=VariableOption,
+    help="Accept a new route that matches the same messages as another service's route. Both sinks then get a copy.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def apply(
@@ -76,6 +89,8 @@ def apply(
     unless_replaced: bool,
     setup: bool,
     drop_cutover: bool,
+    take_ownership: bool,
+    allow_overlap: bool,
     as_json: bool,
 ) -> None:
     """Write the configured sinks, routes and schedules into the database, then route the messages that had no route.
@@ -83,21 +98,23 @@ def apply(
     Sinks, routes and schedules that are no longer configured are removed after you confirm. The command also asks
     before it shortens or removes a history, and shows how many messages would be deleted. Pending messages stay in
     their sink when their route changes. The command counts them, and prints the command that moves them.
+
+    The command changes only what belongs to the file's service. See: relay docs services
     """
     from relay.admin import apply as apply_admin
     from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
+    from relay.admin.consent import Consent, check_consent
     from relay.commands.init.setup import set_up_tables, warn_of_missing_steps
 
+    consent = Consent(take_ownership, allow_overlap)
     settings = _prepare(options, setup=setup, dry_run=dry_run)
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
         changes = difference(database.query, settings)
-        try:
-            apply_admin.check_not_replaced(database.query, settings, changes)
-        except apply_admin.FileReplaced as error:
-            if unless_replaced:
-                raise
-            print_notice(f"Warning: {error}, so this is a rollback. In startup scripts, use --unless-replaced")
+        _check_not_replaced(database, settings, changes, unless_replaced=unless_replaced)
+        if changes:
+            check_consent(database.query, changes, consent)
+        _warn_of_other_services(changes, settings)
         if not drop_cutover:
             apply_admin.check_keeps_cutovers(database.query, settings)
         _check_expressions(database, settings)
@@ -110,11 +127,11 @@ def apply(
         if kept_sinks:
             changes = difference(database.query, settings, keep_history=kept_sinks)
         for loss in losses:
-            print_notice(_kept_line(loss) if loss.sink in kept_sinks else _loss_line(loss))
+            print_notice(kept_line(loss) if loss.sink in kept_sinks else loss_line(loss))
         losses = [loss for loss in losses if loss.sink not in kept_sinks]
         if dry_run:
             left_behind = list(apply_admin.left_behind(database, changes))
-            _show(changes, as_json, losses, left_behind, dry_run=True, repaired=restore.find_problems(database))
+            show(changes, as_json, losses, left_behind, dry_run=True, repaired=restore.find_problems(database))
         draining_sinks = [old.name for old, new in changes.sinks if old and not new and drain is not None]
         initial_changes = (
             difference(database.query, settings, keep_history=kept_sinks + draining_sinks)
@@ -135,6 +152,7 @@ def apply(
             may_remove=changes.removed,
             keep_history=kept_sinks + draining_sinks,
             unless_replaced=unless_replaced,
+            consent=consent,
         )
         rerouted = sum(apply_admin.reroute(database))
         source_tables.note_triggers(database)
@@ -146,7 +164,7 @@ def apply(
             changes = replace(changes, sinks=changes.sinks + drain_changes.sinks)
         unrouted = apply_admin.unrouted(database)
         left_behind = list(apply_admin.left_behind(database, changes))
-        _show(changes, as_json, losses, left_behind, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
+        show(changes, as_json, losses, left_behind, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
         if as_json:
             print_json({**(options.document or {}), **setup_fields})
 
@@ -164,6 +182,35 @@ def _prepare(options: Globals, *, setup: bool, dry_run: bool) -> Settings:
     if setup and not dry_run:
         migrate_for_apply(settings)
     return settings
+
+
+def _check_not_replaced(database: Database, settings: Settings, changes: Difference, *, unless_replaced: bool) -> None:
+    """Warn if the file is an earlier one. With `unless_replaced`, raise `FileReplaced` instead."""
+    from relay.admin.apply import FileReplaced, check_not_replaced
+
+    try:
+        check_not_replaced(database.query, settings, changes)
+    except FileReplaced as error:
+        if unless_replaced:
+            raise
+        print_notice(f"Warning: {error}, so this is a rollback. In startup scripts, use --unless-replaced")
+
+
+def _warn_of_other_services(changes: Difference, settings: Settings) -> None:
+    from relay.admin.consent import describe_overlap
+    from relay.admin.ownership import SEE_SERVICES, describe_owners
+
+    if changes.transfers:
+        print_notice(f"Warning: this file takes over from another service: {describe_owners(changes.transfers)}")
+    for overlap in changes.overlaps:
+        print_notice(f"Warning: {describe_overlap(overlap)}, so both sinks get a copy")
+    new_sinks = {new.name for old, new in changes.sinks if new and not old}
+    removes_sinks = any(not new for _, new in changes.sinks)
+    if removes_sinks and new_sinks and new_sinks == settings.sinks.keys() and not settings.service:
+        print_notice(
+            "Warning: this file replaces all sinks. If those belong to another service, add a line such as "
+            f'service = "billing" to the top of this file, and {SEE_SERVICES}'
+        )
 
 
 def _warn_of_connections(database: Database, settings: Settings) -> None:
@@ -240,142 +287,3 @@ def _confirm_removals(changes: Difference, losses: Sequence[HistoryLoss], dbname
         question = ", and ".join(questions)
         # Name the database, because a forgotten environment variable may have selected the wrong one.
         confirm(f'{question[0].upper()}{question[1:]}? The database is "{dbname}".')
-
-
-def _loss_line(loss: HistoryLoss) -> str:
-    from sinks.quantities import format_duration
-
-    old = format_duration(loss.old_seconds)
-    if loss.new_seconds:
-        change = f'the history of sink "{loss.sink}" shrinks from {old} to {format_duration(loss.new_seconds)}'
-    elif loss.sink_removed:
-        change = (
-            f'sink "{loss.sink}" is removed with its history of {old}, which a sink with a new name does not inherit'
-        )
-    else:
-        change = f'the history of sink "{loss.sink}" ({old}) ends'
-    if loss.kept is None or loss.messages is None:
-        return f"Warning: {change}; it has too many messages to count within the time limit"
-    if not loss.kept:
-        return f"Warning: {change}; it is empty"
-    rest = f", and the other {loss.kept - loss.messages:,} earlier than before" if loss.kept > loss.messages else ""
-    return f"Warning: {change}: relays will delete {counted(loss.messages, 'delivered message')}{rest}"
-
-
-def _kept_line(loss: HistoryLoss) -> str:
-    from sinks.quantities import format_duration
-
-    verb = "stays, without routes, and keeps" if loss.sink_removed else "keeps"
-    return f'Warning: sink "{loss.sink}" {verb} its history of {format_duration(loss.old_seconds)}: --keep-history'
-
-
-def _left_behind_text(left_behind: LeftBehind) -> str:
-    if left_behind.messages is None:
-        return f"left in sink {left_behind.sink}: too many messages to count in time; see relay messages move --help"
-    counts = [counted(left_behind.messages, "pending message")] if left_behind.messages else []
-    if left_behind.scheduled:
-        counts[0] += f" ({left_behind.scheduled:,} scheduled)"
-    counts += [counted(left_behind.dead, "dead message")] if left_behind.dead else []
-    remedy = f"; to move the pending ones:\n  {left_behind.command}" if left_behind.command else ""
-    return f"left in sink {left_behind.sink}: {' and '.join(counts)} of kind {left_behind.kind}{remedy}"
-
-
-def _show(
-    changes: Difference,
-    as_json: bool,
-    losses: Sequence[HistoryLoss],
-    left_behind: Sequence[LeftBehind],
-    *,
-    repaired: Sequence[str],
-    dry_run: bool = False,
-    rerouted: int = 0,
-    unrouted: int = 0,
-) -> None:
-    if as_json:
-        lines = [{"change": _sign(old, new), **_json_fields(new or old)} for old, new in changes]
-        lines += [{"change": _sign(*change), **_schedule_fields(*change)} for change in changes.schedules]
-        counts = {"rerouted": rerouted, "unrouted": unrouted}
-        history = {"history_losses": [loss._asdict() for loss in losses]} if losses else {}
-        left_behind_field = {"left_behind": [group._asdict() for group in left_behind]} if left_behind else {}
-        print_json(
-            {"changes": lines, "dry_run": dry_run, "repaired": repaired, **counts, **history, **left_behind_field}
-        )
-        return
-    for old, new in changes:
-        old_text = f"{_fields_text(old)} → " if old and new else ""
-        row: Any = new or old
-        title = f"route {row.kind} → {row.sink}" if "kind" in row._fields else f"sink {row.name}"
-        click.echo(f"{_sign(old, new)} {title}: {old_text}{_fields_text(row)}")
-    for change in changes.schedules:
-        fields = _schedule_fields(*change)
-        title = f"{_sign(*change)} schedule {fields.pop('name')}"
-        click.echo(f"{title}: {', '.join(f'{name} {json.dumps(value)}' for name, value in fields.items())}")
-    for switch in changes.switches:
-        click.echo(
-            f"hand-over of {counted(len(switch.buckets), 'bucket')}: new messages in {switch.new_sink} "
-            f"wait for the earlier ones in {switch.old_sink}"
-        )
-    for group in left_behind:
-        click.echo(_left_behind_text(group))
-    for problem in repaired:
-        click.echo(f"{'to repair' if dry_run else 'repaired'}: {problem}")
-    if not changes and not repaired:
-        click.echo("no difference")
-    elif dry_run:
-        click.echo("nothing was changed")
-    for old, new in changes.sinks:
-        if not dry_run and old and new and bool(old.shards) != bool(new.shards):
-            print_notice(
-                f'the order of sink "{new.name}" {"begins" if new.shards else "ends"}: relays with the same order in '
-                "their configuration switch within seconds, others stop serving it"
-            )
-    if rerouted:
-        click.echo(f"routed {counted(rerouted, 'message')} that had no route until now")
-    if unrouted:
-        click.echo(f"{counted(unrouted, 'message')} without a route: no pattern matches, or the dedupe_key is in use")
-
-
-def _sign(old: object, new: object) -> str:
-    return "~" if old and new else "+" if new else "-"
-
-
-def _json_fields(row: Any) -> dict[str, Any]:
-    """Return the fields of a `SinkRow` or `RouteRow` for output, named mostly as in the configuration file."""
-    if "kind" in row._fields:
-        return {"kind": row.kind, "sink": row.sink, "share": [row.lo, row.hi], "shadow": row.shadow}
-    order = {"order": "key", "shards": row.shards, "strict": row.strict} if row.shards else {"order": "none"}
-    schedule = "relay" if row.hand_over is None else "broker"
-    consumers = {"awaits_consumers": True} if row.awaits_consumers else {}
-    history = {"history_seconds": row.history} if row.history else {}
-    fairness = {"fair_by": row.fair_by} if row.fair_by else {}
-    return {
-        "sink": row.name,
-        **order,
-        **consumers,
-        **history,
-        **fairness,
-        "max_attempts": row.max_attempts,
-        "schedule": schedule,
-    }
-
-
-def _schedule_fields(old: ScheduleRow | None, new: ScheduleRow | None) -> dict[str, Any]:
-    """Return a schedule's fields for output. The message may contain secrets, so its changed fields are only named."""
-    row: Any = new or old
-    fields = {name: getattr(row, name) for name in ("name", "cron", "timezone", "kind")}
-    if old and new:
-        changed = [
-            name for name, old_value, new_value in zip(row._fields, old, new, strict=True) if old_value != new_value
-        ]
-        fields["changed"] = [name.removeprefix("ordering_") for name in changed]
-    return fields
-
-
-def _fields_text(row: Any) -> str:
-    """Format a row's fields as text. The field `schedule` is omitted if it has its default value."""
-    fields = {
-        name: json.dumps(value) for name, value in _json_fields(row).items() if (name, value) != ("schedule", "relay")
-    }
-    if "share" in fields and (row.lo, row.hi) == (0, 100):
-        fields["share"] = "100%"
-    return ", ".join(f"{name} {text}" for name, text in fields.items() if name not in ("kind", "sink", "shadow"))

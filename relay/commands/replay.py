@@ -18,7 +18,7 @@ from relay.errors import ActionRequired, ConfigError, UsageError
 from relay.runtime.terminal import counted, progress, shown, timestamp
 
 if TYPE_CHECKING:
-    from relay.admin.apply_plan import RouteRow
+    from relay.admin.routes import RouteRow
     from relay.config.settings import SinkSettings
     from relay.database.connection import Database
     from relay.history.replay import Replay

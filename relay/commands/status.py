@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
     from relay.admin.schedules import ScheduleStatus
     from relay.admin.status import RelayStatus, SinkStatus, Status, Traffic
     from relay.config.settings import BaseSettings
-    from relay.database.connection import Database
+    from relay.database.connection import Address, Database
     from relay.telemetry.source_stats import SourceStats
     from relay.telemetry.source_tables import SourceTable, TotalBacklog
 
@@ -81,16 +80,15 @@ def status(
     - publications, row security or a restore that stop or slow delivery
     - a configuration, here or in a running relay, that was not applied
 
-    The backlog of a paused sink is not a problem. With --sink, the check ignores messages without a route and the
-    problems of other sinks.
+    The backlog of a paused sink is not a problem, and neither are the problems of another service. With --sink, the
+    check ignores messages without a route and the problems of other sinks.
 
     If a sink consumes from a broker, the messages that wait in the broker count as due. For such a sink, --check also
     reports an unknown lag, messages that were deleted before they ran, and a backlog or pause that has used up half of
     the broker's retention period.
     """
-    from relay.admin.drift import drift_problems
-    from relay.admin.status import find_problems
-    from relay.python_jobs.interface import describe, examine_jobs, lag_problems, read_lags, shared_group_problems
+    from relay.admin.scope import concerns_sinks
+    from relay.python_jobs.interface import describe, examine_jobs, read_lags
 
     if watch and (as_json or check):
         raise UsageError("expected --watch alone, got it with --json or --check")
@@ -104,23 +102,14 @@ def status(
         tables = _tables_for_sinks(_source_tables(database, settings, max_age if check else math.inf), sinks)
         snapshot, backlogs = _read(database, sinks, tables)
         lags = read_lags(database, settings, [sink.name for sink in snapshot.sinks])
-        check_problems = [problem for problem in find_problems(database) if _concerns(problem, sinks)] if check else []
+        address = database.address()
+        problems = []
         if check:
             # Imported here because only a check needs the adapters of job libraries.
-            from relay.adopt.cutover.faults import problem_lines
+            from relay.commands.status_check import problems_of
 
-            check_problems += problem_lines(database, settings, sinks, max_age)
-            if any(sink.known for sink in snapshot.sinks):
-                check_problems += drift_problems(database, settings, sinks)
-            # Other checks may have given the cause already.
-            unexplained_tables = [
-                table
-                for table in tables
-                if not (table.problem and any(table.problem in line for line in check_problems))
-            ]
-            check_problems += filter(None, (table.fault(max_age) for table in unexplained_tables))
-            check_problems += shared_group_problems(
-                database, settings, [name for name in lags if lags[name].lag is not None]
+            problems = problems_of(
+                database, settings, snapshot, tables, lags, sinks=sinks, max_age=max_age, max_dead=max_dead
             )
     job_findings = [
         finding for finding in examine_jobs(settings, with_project=False) if finding.kind.level == "problem"
@@ -128,10 +117,11 @@ def status(
     warnings = [
         {"code": finding.kind.code, "text": describe(finding)}
         for finding in job_findings
-        if _concerns(finding.what, sinks)
+        if concerns_sinks(finding.what, sinks)
     ]
     if as_json:
         extra_fields = {
+            "database": address._asdict(),
             "job_warnings": warnings,
             "source_tables": [table.model_dump() | {"state": table.state} for table in tables],
         }
@@ -139,11 +129,8 @@ def status(
             _json_document(snapshot, lags, backlogs) | {name: part for name, part in extra_fields.items() if part}
         )
     else:
-        _print(snapshot, lags, _table_lines(tables, backlogs))
+        _print(snapshot, lags, _table_lines(tables, backlogs), address)
         _print_lines(*(warning["text"] for warning in warnings))
-    checked_snapshot = replace(snapshot, unrouted=0) if sinks else snapshot
-    problems = [*checked_snapshot.problems(max_age=max_age, max_dead=max_dead), *check_problems] if check else []
-    problems += lag_problems(snapshot, lags, max_age=max_age) if check else ()
     if problems:
         raise CheckFailed("\n".join(" ".join(problem.splitlines()) for problem in problems))
 
@@ -193,19 +180,13 @@ def _source_tables(database: Database, settings: BaseSettings, max_age: float = 
     return read_source_tables(database)
 
 
-def _concerns(problem: str, sinks: Sequence[str]) -> bool:
-    """Return False for a line of `find_problems` that is only about other sinks than `sinks`, if any are given."""
-    named_sinks = re.findall(r'\bsink "([^"]+)"', problem)
-    return not sinks or not named_sinks or any(name in sinks for name in named_sinks)
-
-
 def _warn_if_ignored(option: str, *, needs: str, has_flag: bool) -> None:
     """Print a warning if the user passed `option` without the flag named by `needs`."""
     if not has_flag and click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT:
         print_notice(f"Warning: --{option.replace('_', '-')} without --{needs} is deprecated: it has no effect")
 
 
-def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Sequence[str]) -> None:
+def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Sequence[str], address: Address) -> None:
     from relay.config.adoptions import describes_bridge
 
     if sys.stdout.isatty():
@@ -213,6 +194,7 @@ def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Seque
         _print_lines(*_reason_lines(snapshot.sinks))
     else:
         print_table(TITLES, [_cells(sink) for sink in snapshot.sinks])
+    _print_lines(f"database {address}", *_service_lines(snapshot.sinks))
     _print_lines(*_lag_lines(lags), *table_lines, *_bottleneck_lines(snapshot))
     for destination in snapshot.unavailable:
         _print_lines(
@@ -251,6 +233,18 @@ def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Seque
     if not any(sink.known for sink in snapshot.sinks):
         _print_lines("no sinks: relay apply writes the configured sinks to the database")
     click.echo(f"{counted(snapshot.relays, 'relay')}, {counted(snapshot.unrouted, 'message')} without a route")
+
+
+def _service_lines(sinks: Sequence[SinkStatus]) -> list[str]:
+    """Return a line with the sinks of each service, or none if no service has a name."""
+    if not any(sink.service for sink in sinks):
+        return []
+    names_by_service: dict[str, list[str]] = {}
+    for sink in sinks:
+        if sink.known:
+            title = f"service {sink.service}" if sink.service else "without a service name"
+            names_by_service.setdefault(title, []).append(sink.name)
+    return [f"{title}: {', '.join(names)}" for title, names in sorted(names_by_service.items())]
 
 
 def _bottleneck_lines(snapshot: Status) -> list[str]:
@@ -362,6 +356,8 @@ def _json_document(
 def _json_fields(row: SinkStatus | RelayStatus | ScheduleStatus, *left_out: str) -> dict[str, Any]:
     """Return the fields of `row` except `left_out`, with seconds rounded to milliseconds, and times as text."""
     fields = {name: value for name, value in row._asdict().items() if name not in left_out}
+    if fields.get("service") is None:
+        fields.pop("service", None)
     fields |= {name: timestamp(value) for name, value in fields.items() if isinstance(value, datetime)}
     return {name: round(value, 3) if isinstance(value, float) else value for name, value in fields.items()}
 
@@ -425,6 +421,7 @@ class WatchSample(NamedTuple):
     """The change in due messages per second, formatted, by sink name."""
     lags: Mapping[str, SourceStats] = {}
     table_lines: Sequence[str] = ()
+    address: Address | None = None
 
 
 def _watch(database: Database, settings: BaseSettings, interval: float, sinks: Sequence[str]) -> None:
@@ -458,6 +455,7 @@ def _samples(
                 tables = _tables_for_sinks(read_adopted(database), sinks)
             snapshot, backlogs = _read(database, sinks, tables)
             reading = snapshot, read_traffic(database)
+            address = database.address()
             if lag_timer.fire():
                 lags = read_lags(database, settings, [sink.name for sink in reading[0].sinks])
         except DatabaseUnavailable as error:
@@ -467,7 +465,7 @@ def _samples(
             sample = _compare(*reading, previous_reading)
             # The outbox does not show the growth of a backlog that is mostly in a table.
             sample.growth.update({name: "-" for name, backlog in backlogs.items() if backlog.rows > backlog.messages})
-            yield sample._replace(lags=lags, table_lines=_table_lines(tables, backlogs))
+            yield sample._replace(lags=lags, table_lines=_table_lines(tables, backlogs), address=address)
             previous_reading = reading
         time.sleep(interval)
 
@@ -510,6 +508,8 @@ def _sample_table(sample: WatchSample) -> Group:
         table.add_row(*map(Text, row), sample.growth[sink.name])
     lines = [
         *_reason_lines(sample.status.sinks),
+        one_line(f"database {sample.address}"),
+        *_service_lines(sample.status.sinks),
         *_lag_lines(sample.lags),
         *sample.table_lines,
         *_bottleneck_lines(sample.status),

@@ -63,7 +63,8 @@ def _dump(settings: Settings) -> dict[str, Any]:
     sections["cutover"] = {
         name: adoption.cutover.model_dump() for name, adoption in settings.adopt.items() if adoption.cutover is not None
     }
-    return {section: sections[section] for section in SECTIONS}
+    keys = ("service", *SECTIONS) if settings.service else SECTIONS
+    return {key: sections[key] for key in keys}
 
 
 def _leaves(value: Any, path: KeyPath) -> Iterator[tuple[KeyPath, Any]]:

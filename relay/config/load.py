@@ -23,6 +23,7 @@ from relay.config.consume import is_consumed, ordered_consumers, with_source
 from relay.config.dashboard import DashboardSettings, read_dashboard
 from relay.config.env import ROUTES_FORM
 from relay.config.http import HttpSettings
+from relay.config.interpolation import unquoted
 from relay.config.key_paths import nearest
 from relay.config.rate_limits import window_problems
 from relay.config.registry import GROUP, installed, load_sink
@@ -41,7 +42,7 @@ from relay.config.settings import (
 )
 from relay.config.sink_check import find_problems
 from relay.config.sources import Sources, read_sources
-from relay.config.types import NAME
+from relay.config.types import NAME, SERVICE_FORM
 from relay.config.validation import build, check_sections, fields_of, plug_in, respell
 from relay.config.watchdog import WatchdogSettings, read_watchdog
 from relay.errors import ConfigError
@@ -59,6 +60,7 @@ class _Sections(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
+    service: str | None = None
     database: dict[str, Any] = Field(default_factory=dict)
     sinks: dict[str, dict[str, Any]] = Field(default_factory=dict)
     routes: list[dict[str, Any]] = Field(default_factory=list, description=ROUTES_FORM)
@@ -167,7 +169,8 @@ def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
     # A pipe or a terminal can be read only once.
     if sources.file and Path(START_FOLDER.locate_config(sources.file)).is_file():
         with suppress(ConfigError):
-            sources = load_base(Path(sources.file), sources.env).sources
+            settings = load_base(Path(sources.file), sources.env)
+            sources = settings.sources
     sinks, broken_sinks = _read_tables(sources, "sinks", partial(_read_sink, brokers=False, stored=True))
     schedules, broken_schedules = _read_tables(sources, "schedules", read_schedule)
     routes, route_count = [], len(sources.at("routes") or ())
@@ -200,13 +203,23 @@ def _read_base(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, di
     valid_keys["dashboard"] = list(fields_of(DashboardSettings))
     sources = read_sources(config, env, valid_keys)
     check_sections(sources, _Sections)
-    fields: dict[str, Any] = {"sources": sources}
+    fields: dict[str, Any] = {"sources": sources, "service": _read_service(sources)}
     for section, model in sections.items():
         sources.resolve((section,))
         fields[section] = build(sources, model, (section,))
     scratch = sources.copy()
     fields["shards"] = {name: _read_shard_count(scratch, name) for name in sources.at("sinks") or ()}
     return sources, fields
+
+
+def _read_service(sources: Sources) -> str | None:
+    sources.resolve(("service",))
+    if (name := sources.at("service")) is None:
+        return None
+    name = unquoted(name.strip())
+    if not NAME.fullmatch(name):
+        sources.problem(("service",), SERVICE_FORM)
+    return str(name)
 
 
 def _read_shard_count(sources: Sources, name: str) -> int:

@@ -353,6 +353,8 @@ class BaseSettings(Frozen):
 
     model_config = ConfigDict(arbitrary_types_allowed=True)
 
+    service: str | None = None
+    """The owner of the file's sinks, routes, schedules and adoptions. See docs/operations/services.md."""
     database: DatabaseSettings
     log: LogSettings
     http: HttpSettings = HttpSettings()

@@ -36,6 +36,8 @@ T = TypeVar("T")
 
 TEXT_VARIABLE: Final = "OUTBOX_RELAY_TOML"
 """The variable that holds the contents of the file, for platforms without volumes."""
+SERVICE_VARIABLE: Final = "OUTBOX_RELAY_SERVICE"
+"""The variable that overrides `service`. The name `RELAY_SERVICE` may already be in use for another program."""
 MAX_FILE_MIB: Final = 4
 """The largest configuration file, in MiB."""
 
@@ -335,6 +337,9 @@ def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mappin
     warnings: list[str] = []
     _join_kafka_options(merged_tree)  # First, so that a variable finds the key that it overrides.
     origins = apply_environment(merged_tree, env, valid_keys, problems, warnings)
+    if service := variable_text(env, SERVICE_VARIABLE).strip():
+        merged_tree["service"] = service
+        origins["service",] = SERVICE_VARIABLE
     _join_kafka_options(merged_tree)
     complete_queues(merged_tree)
     if tree is None and ("database", "url") not in origins and ("database",) not in origins:

@@ -17,7 +17,8 @@ from relay.config.postgres_url import libpq_url
 from sinks import quantities
 
 NAME: Final = re.compile(r"[a-z0-9_-]{1,63}")
-"""The valid names of sinks and adoptions."""
+"""The valid names of sinks, adoptions and services."""
+SERVICE_FORM: Final = 'a service name of 1 to 63 characters from a-z, 0-9, "_" and "-"'
 
 _EXPECTED_FORMS: Final = "a PostgreSQL connection string, postgresql://user@host/database or key=value"
 _ENCODING_HINT: Final = (

@@ -179,6 +179,9 @@ def _error_path(sources: Sources, model: type[BaseModel], path: KeyPath, error: 
 
 def _record_unknown_key(sources: Sources, path: KeyPath, valid_names: list[str]) -> None:
     key, variable = str(path[-1]), sources.variable(path)
+    if key == "service" and not variable:
+        sources.problem(path, "this key at the top of the file, before the first section", "it in a section")
+        return
     if variable and variable.endswith(key.upper()):
         # Suggest variable names, since the key was given as a variable.
         stem = variable.removesuffix(key.upper())

@@ -15,7 +15,7 @@ from psycopg.sql import Composed
 
 from relay.basics.statements import statement
 from relay.config.masking import mask_url
-from relay.database.connection import Database
+from relay.database.connection import Address, Database
 from relay.database.decoding import text_of, time_of
 from relay.database.failures import Role
 from relay.database.schema import check_version
@@ -83,6 +83,8 @@ class Pool:
     statement and the wait for a free connection."""
 
     def __init__(self, url: Callable[[], str], seconds: float, needs: Role) -> None:
+        self.address: Address | None = None
+        """The database that was last connected to."""
         self._seconds = seconds
         self._connections = [BoundedDatabase(url, seconds, needs) for _ in range(CONNECTIONS)]
         self._free: LifoQueue[BoundedDatabase] = LifoQueue()
@@ -103,6 +105,7 @@ class Pool:
                 database.close()
                 database.connection()
             if self._version_checked.get(database) != database.connections:
+                self.address = database.address()
                 check_version(database)
                 self._version_checked[database] = database.connections
             yield database

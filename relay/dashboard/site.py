@@ -121,6 +121,7 @@ class Visit:
             given=query,
             link=self.link,
             here=lambda **changes: self.link(path, **{**query, **changes}),
+            address=self.site.primary.address or (self.site.standby and self.site.standby.address),
             reading=self.reader,
             standby_lag=self.reader.standby_lag(),
             now=datetime.now(UTC),

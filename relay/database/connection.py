@@ -13,7 +13,7 @@ import re
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from typing import Any, LiteralString
+from typing import Any, LiteralString, NamedTuple
 
 import psycopg
 from psycopg import errors as pg
@@ -87,6 +87,17 @@ def _with_deadline(gen: Generator[Any, Any, Any], deadline: float) -> Generator[
         return stop.value
 
 
+class Address(NamedTuple):
+    """A database and its server. The fields are keys of `relay status --json`."""
+
+    name: str
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"{self.name} on {self.host}:{self.port}"
+
+
 class Database:
     """One connection, used by one thread.
 
@@ -142,6 +153,11 @@ class Database:
         with self._one_statement() as conn:
             cursor = conn.execute(sql, params, binary=True)
             return [] if cursor.rownumber is None else cursor.fetchall()
+
+    def address(self) -> Address:
+        """Return the name of the database and its server, as this connection reaches them."""
+        info = self.connection().info
+        return Address(info.dbname, info.host, info.port)
 
     def query_on_new_connection(self, sql: LiteralString) -> list[tuple[Any, ...]]:
         """Run one statement as `query` does, but on a new connection to the same address."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.admin.drift import drift_problems
+from relay.admin.ownership import describe_owners
+from relay.admin.scope import Scope
 from relay.adopt.bridge.checks.condition import zone_warning
 from relay.adopt.bridge.checks.fixed_times import fixed_time_problem
 from relay.adopt.bridge.checks.trial import Trial
@@ -34,6 +37,7 @@ DRY_RUN: Final = "relay apply --dry-run"
 CHECK: Final = "relay config check"
 LATE_S: Final = 60.0
 """The seconds for which a row of a source table may be due, as in `relay status --check`."""
+MAX_NAMED_TABLES: Final = 5
 SAMPLE_JOBS: Final = 1000
 """The number of an adoption's waiting jobs whose kinds are checked."""
 
@@ -94,9 +98,11 @@ def _condition_warnings(database: Database, table: Table) -> list[str]:
     return []
 
 
-def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
+def cutovers(database: Database, settings: Settings, scope: Scope) -> Iterator[Finding]:
     """Yield a finding for each cut-over that a migration of the application has broken, or that has stranded jobs."""
     for name, fault in faults.find_all(database, settings.adopt):
+        if not scope.has_adoption(name):
+            continue
         # `adopted_tables` reports keys that do not fit, unless the table is gone.
         if fault.code != "adoption_unfit" or not table_checks.refusals(
             database, settings.adopt[name], reading_jobs=False
@@ -105,18 +111,24 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
     for name, adoption in settings.adopt.items():
         for fault in filter(None, [faults.lost_head_start(database, adoption), staying.fault(database, adoption)]):
             yield KINDS[fault.code].found(f'cut-over "{name}": {fault.text()}', fault.command)
+    # Only the file of another service shows whether it needs its triggers.
+    with_workers = [name for name, adoption in settings.adopt.items() if adoption.workers_remain]
     params = {
-        "configured": list(settings.sources.at("cutover") or ()),
-        "workers_remain": [name for name, adoption in settings.adopt.items() if adoption.workers_remain],
+        "configured": [*(settings.sources.at("cutover") or ()), *scope.foreign_adoptions],
+        "workers_remain": [*with_workers, *scope.foreign_adoptions],
     }
     for trigger, table, removal in database.query(statement("adopt/cutover/faults/unused_triggers"), params):
         yield KINDS["cutover_trigger_unused"].found(f"nothing uses the trigger {trigger} on {table}", removal)
 
 
-def source_tables(database: Database, settings: Settings, earlier_findings: Sequence[Finding]) -> Iterator[Finding]:
+def source_tables(
+    database: Database, settings: Settings, scope: Scope, earlier_findings: Sequence[Finding]
+) -> Iterator[Finding]:
     """Yield a finding for each table that is late or has stopped, unless an earlier finding has the cause."""
     bridges = [adoption.name for adoption in settings.adopt.values() if gets_bridge_steps(database, adoption)]
     for table in current_source_tables(database, settings, thorough=True, max_age=LATE_S):
+        if not scope.has_adoption(table.adoption):
+            continue
         if (fault := table.fault(LATE_S)) and not (
             table.problem and any(table.problem in finding.what for finding in earlier_findings)
         ):
@@ -133,6 +145,25 @@ def source_tables(database: Database, settings: Settings, earlier_findings: Sequ
         if table.notice:
             command = first_command(str(table.adoption), settings.adopt.get(str(table.adoption)))
             yield KINDS["cutover_not_started"].found(f"{table.title}: {table.notice}", command)
+
+
+def unbridged_tables(database: Database, settings: Settings) -> Iterator[Finding]:
+    """Yield a finding for each bridged table with copies in other schemas, as for tenants, that nothing reads."""
+    bridges = [adoption for adoption in settings.adopt.values() if adoption.is_bridge]
+    configured_tables = [".".join(adoption.adapter.table) for adoption in settings.adopt.values()]
+    reported_tables: set[str] = set()
+    for schema, table in sorted({adoption.adapter.table for adoption in bridges}):
+        params = {"schema": schema, "table": table, "configured": configured_tables}
+        rows = database.query(statement("admin/source_tables/unbridged_copies"), params)
+        copies = [name for (name,) in rows if name not in reported_tables]
+        reported_tables.update(copies)
+        if not copies:
+            continue
+        names = ", ".join(copies[:MAX_NAMED_TABLES])
+        if len(copies) > MAX_NAMED_TABLES:
+            names += f" and {len(copies) - MAX_NAMED_TABLES:,} more"
+        description = f"tables with the name and the columns of {schema}.{table} have no bridge: {names}"
+        yield KINDS["table_not_bridged"].found(description, f"relay init --table {shlex.quote(copies[0])} --dry-run")
 
 
 def names(database: Database, settings: Settings) -> Iterator[Finding]:
@@ -174,6 +205,9 @@ def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Findin
         return
     for name, key, text in objections(settings):
         yield KINDS["schedule_unfit"].found(f"schedules.{name}.{key}: {text}", CHECK)
+    if changes.transfers:
+        yield KINDS["two_configurations"].found(describe_owners(changes.transfers), "relay docs services")
+        return
     sinks = {row.name for change in changes.sinks for row in change if row}
     routes = {f"{row.kind} → {row.sink}" for change in changes.routes for row in change if row}
     schedules = {row.name for change in changes.schedules for row in change if row}
@@ -182,9 +216,9 @@ def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Findin
         yield KINDS["configuration_differs"].found(f"the file and the database differ in: {', '.join(names)}", DRY_RUN)
 
 
-def drifting_relays(database: Database) -> Iterator[Finding]:
+def drifting_relays(database: Database, scope: Scope) -> Iterator[Finding]:
     """Yield a finding for each configuration of running relays that is not in effect."""
-    for problem in drift_problems(database, None):
+    for problem in drift_problems(database, None, scope=scope):
         yield KINDS["configuration_differs"].found(problem, DRY_RUN)
 
 
@@ -195,12 +229,14 @@ def _without_sinks(database: Database) -> Iterator[Finding]:
         yield KINDS["configuration_differs"].found("neither the database nor the configuration has sinks", "relay init")
 
 
-def other_relays(database: Database, settings: Settings) -> Iterator[Finding]:
+def other_relays(database: Database, settings: Settings, scope: Scope) -> Iterator[Finding]:
     """Yield a finding for each sink that running relays deliver to another broker or destination than `settings` names,
     or that they have and `settings` lacks. Yields nothing if `settings` has no sinks at all."""
     if not settings.sinks and not settings.broken:
         return
     for name, destination, hosts in database.query(statement("doctor/common/serving")):
+        if not scope.has_sink(name):
+            continue
         if name in settings.sinks:
             with closing(settings.sinks[name].sink_class(settings.sinks[name].config)) as sink:
                 fingerprint = sink.fingerprint()

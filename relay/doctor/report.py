@@ -7,16 +7,18 @@ the exit code. A check that times out is a problem, because the incident at hand
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Any
 
+from relay.admin.scope import Scope
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.doctor import configuration, connection, sources
 from relay.doctor.brokers import examine_brokers
-from relay.doctor.checks import examine_database
+from relay.doctor.checks import Examination, examine_database
 from relay.doctor.vacuum import Limits
+from relay.errors import RelayError
 from relay.python_jobs.interface import examine_jobs
 from sinks.doctor import Finding
 
@@ -48,20 +50,27 @@ def examine(
         examination = examine_database(database, standbys, limits, has_adoptions=bool(settings.adopt))
         if only:
             examination.findings = [finding for finding in examination.findings if finding.sink in (None, *only)]
+        scope = _read_scope(examination, settings)
+        examination.findings = [
+            finding for finding in examination.findings if scope.has_sink(finding.sink) and scope.concerns(finding.what)
+        ]
         if settings.database.notify:
             listener = connect(partial(settings.database_url, listen=True))
             origin = settings.database_origin(listen=True)
             examination.run("notifications", partial(connection.notifications, database, listener, origin, timeout))
         if examination.has_schema:
             examination.run("the configuration", partial(configuration.applied, database, to_apply))
-            examination.run("the relays' configurations", partial(configuration.drifting_relays, database))
+            examination.run("the relays' configurations", partial(configuration.drifting_relays, database, scope))
             examination.run("adopted tables", partial(configuration.adopted_tables, database, settings))
-            examination.run("cut-overs", partial(configuration.cutovers, database, settings))
+            examination.run("cut-overs", partial(configuration.cutovers, database, settings, scope))
             earlier_findings = list(examination.findings)
-            examination.run("source tables", partial(configuration.source_tables, database, settings, earlier_findings))
+            examination.run(
+                "source tables", partial(configuration.source_tables, database, settings, scope, earlier_findings)
+            )
+            examination.run("tables like the bridged ones", partial(configuration.unbridged_tables, database, settings))
             examination.run("the names of kinds", partial(configuration.names, database, settings))
             examination.run("the number of connections", partial(connection.crowding, database, settings))
-            examination.run("other relays", partial(configuration.other_relays, database, settings))
+            examination.run("other relays", partial(configuration.other_relays, database, settings, scope))
             examination.run("consumed brokers", partial(sources.retention, database, settings))
             names = [sink.name for sink in selected_sinks]
             examination.run("consumer groups", partial(sources.groups, database, settings, names, timeout))
@@ -69,3 +78,11 @@ def examine(
     config_findings = [finding for finding in configuration.invalid(settings) if finding.sink not in excluded_sinks]
     job_findings = examine_jobs(settings) if not only or any(sink.runs_jobs for sink in selected_sinks) else []
     return [*examination.findings, *config_findings, *job_findings, *broker_findings]
+
+
+def _read_scope(examination: Examination, settings: Settings) -> Scope:
+    """Return the scope of the configuration's service. If that cannot be read, everything is checked."""
+    if examination.has_schema:
+        with suppress(RelayError):  # The other checks report the cause.
+            return Scope.of(examination.database, settings)
+    return Scope()

@@ -21,7 +21,8 @@ from psycopg import Connection
 from psycopg import errors as pg
 
 from relay.admin import audit
-from relay.admin.apply_plan import RouteRow, overlap
+from relay.admin.apply_plan import overlap
+from relay.admin.routes import RouteRow
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, holders

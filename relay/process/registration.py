@@ -55,6 +55,8 @@ class SinkRegistration(NamedTuple):
     """The fields of a `Load`, if the relay has recently worked for the sink."""
     drift: Mapping[str, Any] | None = None
     """`DriftWatch.report`. It is about the whole relay, and only the first sink's entry has it."""
+    service: str | None = None
+    """The service that the relay's configuration names."""
 
 
 class Registration(NamedTuple):

@@ -141,7 +141,14 @@ class Service:
         floors = lambda: context.floors()  # noqa: E731, PLW0108 - maintenance replaces that function when it starts
         health_of_sink = partial(sink_health, context, self._supervisor)
         self._adoptions = Adoptions(
-            settings, context.database, context.shutdown.wait, self._wake, only, floors, health_of_sink
+            settings,
+            context.database,
+            context.shutdown.wait,
+            self._wake,
+            only,
+            floors,
+            health_of_sink,
+            service=lambda: self._supervisor.settings.service,
         )
         self._table_readiness = TableReadiness(context, self._adoptions, only)
         self._shutdown = self._context.shutdown

@@ -1,9 +1,10 @@
 """Decides which sinks this relay serves, starts and stops their workers, and reloads the configuration.
 
-A sink is served if its configuration is valid and fits the database, and no other relay delivers it to a different
-destination. A sink that cannot be served is checked again every few seconds, and does not affect the other sinks.
+A sink is served if its configuration is valid and fits the database, it belongs to this relay's service, and no other
+relay delivers it to a different destination. A sink that cannot be served is checked again every few seconds, and does
+not affect the other sinks.
 
-The configuration is reloaded on SIGHUP, and when the sinks in the database have changed. A sink whose secret files
+The configuration is reloaded on SIGHUP, and when the service's sinks have changed. A sink whose secret files
 have changed restarts in the same way, but the configuration file is not read for that.
 """
 
@@ -16,6 +17,7 @@ from contextlib import closing
 from itertools import count
 from typing import Any, NamedTuple
 
+from relay.admin.ownership import NAME_CONFLICT_REMEDY, describe_service
 from relay.basics.statements import statement
 from relay.claims.outages.destinations import BY_KEY, Destinations
 from relay.config.consume import raw_sink_settings
@@ -23,7 +25,7 @@ from relay.config.load import reload_sink
 from relay.config.masking import mask_url
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
-from relay.errors import SETUP_COMMAND, ConfigError, UsageError
+from relay.errors import NAME_SERVICES_FIRST, SETUP_COMMAND, ConfigError, UsageError
 from relay.process.context import Context
 from relay.process.registration import OtherRelay, SinkRegistration, other_relays
 from relay.process.release_link import ReleaseLink
@@ -52,6 +54,7 @@ class KnownSink(NamedTuple):
     """0 for an unordered sink."""
     paused: str | None
     """The reason why the sink is paused; None if it is not."""
+    service: str | None = None
 
 
 def known_sinks(database: Database) -> dict[str, KnownSink]:
@@ -87,7 +90,7 @@ class SinkState:
         self.is_stored = False
         """True if the sink was in the database when `unfit_reason` was determined."""
         self.has_conflict = False
-        """True while another relay delivers the sink to a different destination."""
+        """True while the sink is another service's, or another relay delivers it to a different destination."""
         self.paused: str | None = None
         """The reason why the sink is paused in the database, if it is."""
         self.is_outdated = False
@@ -178,7 +181,7 @@ class Supervisor:
         self._group_numbers = count(1)
         self._lag_watchers: list[OtherRelay] = []
         """The other relays that were measuring a sink's lag when their registrations were last read."""
-        self._known_shards: dict[str, int] | None = None
+        self._stored_sinks: Mapping[str, KnownSink] | None = None
         self._retry_timer = Interval(RETRY_INTERVAL_S)
         self._retry_timer.restart()
         self._conflict_timer = Interval(CONFLICT_INTERVAL_S)
@@ -221,7 +224,7 @@ class Supervisor:
 
     def is_in_database(self, name: str) -> bool:
         """Return whether `relay.sinks` had a sink of this name at the last `reconcile`."""
-        return name in (self._known_shards or ())
+        return name in (self._stored_sinks or ())
 
     def shortest_lease(self) -> float:
         """Return the shortest lease, in seconds, of the configured sinks and of workers that still run."""
@@ -230,7 +233,8 @@ class Supervisor:
 
     def registrations(self) -> dict[str, SinkRegistration]:
         sent_at = {name: observer.sent_at for name, observer in self._context.metrics.observers.copy().items()}
-        return {sink.name: sink.registration(sent_at.get(sink.name)) for sink in self.sinks}
+        service = self._settings.service
+        return {sink.name: sink.registration(sent_at.get(sink.name))._replace(service=service) for sink in self.sinks}
 
     def claims(self) -> int:
         """Return the number of claims that the running workers have made."""
@@ -278,15 +282,14 @@ class Supervisor:
             stored_sinks: the result of `known_sinks`, if the caller has just read it.
         """
         stored_sinks = known_sinks(self._database) if stored_sinks is None else stored_sinks
-        shards = {name: sink.shards for name, sink in stored_sinks.items()}
-        if self._reload_requested or self._known_shards not in (None, shards):
+        if self._reload_requested or self._have_sinks_changed(stored_sinks):
             if self._reload_requested:
                 # Follow the link only for a requested reload, because the next release's configuration may refer to
                 # code that this process does not have.
                 self._release_link.follow()
             self._reload_requested = False
             self._reload()
-        self._known_shards = shards
+        self._stored_sinks = stored_sinks
         self._finishing_groups = [group for group in self._finishing_groups if not group.ended()]
         self._context.metrics.may_reap(stored_sinks)
         if self._retry_timer.fire():
@@ -297,16 +300,31 @@ class Supervisor:
         self.began = True
         register()
 
+    def _have_sinks_changed(self, stored_sinks: Mapping[str, KnownSink]) -> bool:
+        """Return whether an apply has changed this service's sinks. Another service's deployment causes no reload."""
+        if self._stored_sinks is None:
+            return False
+        service = self._settings.service
+        before, after = (
+            {name: sink.shards for name, sink in sinks.items() if sink.service == service}
+            for sinks in (self._stored_sinks, stored_sinks)
+        )
+        return before != after
+
     def _reconcile_once(
         self, stored_sinks: Mapping[str, KnownSink], register: Callable[[], Mapping[str, float]]
     ) -> bool:
         """Reconcile each sink once. Return True if workers have ended, so that another pass can start new ones."""
+        service = self._settings.service
         for sink in self._sinks.values():
-            sink.unfit_reason = sink.config_error or (
-                unfit(sink.settings, stored_sinks.get(sink.name), has_adoptions=bool(self._settings.adopt))
-                if sink.settings
-                else None
-            )
+            sink.unfit_reason = sink.config_error
+            if sink.settings and not sink.config_error:
+                sink.unfit_reason = unfit(
+                    sink.settings,
+                    stored_sinks.get(sink.name),
+                    service=service,
+                    has_adoptions=bool(self._settings.adopt),
+                )
             sink.is_stored = sink.name in stored_sinks
             sink.paused = stored_sinks[sink.name].paused if sink.is_stored else None
             if sink.group is not None:
@@ -320,7 +338,10 @@ class Supervisor:
             reason = sink.unfit_reason or find_conflict(
                 sink, registered_since.get(sink.name), self._context.relay_name, peers
             )
-            sink.has_conflict = _is_sent_elsewhere(sink, peers) if sink.unfit_reason else reason is not None
+            if sink.is_stored and stored_sinks[sink.name].service != service:
+                sink.has_conflict = True
+            else:
+                sink.has_conflict = _is_sent_elsewhere(sink, peers) if sink.unfit_reason else reason is not None
             self._set_reason(sink, reason)
             have_workers_ended = self._stop(sink) or have_workers_ended
             self._start(sink, stored_sinks.get(sink.name))
@@ -480,14 +501,21 @@ class Supervisor:
             del self._sinks[sink.name]
 
 
-def unfit(sink: SinkSettings, stored_sink: KnownSink | None, *, has_adoptions: bool = False) -> str | None:
+def unfit(
+    sink: SinkSettings, stored_sink: KnownSink | None, *, service: str | None = None, has_adoptions: bool = False
+) -> str | None:
     """Return the mismatch between a sink's configuration and the database that prevents claims, or None if they match.
 
     Args:
         stored_sink: the sink's row in the database; None if it has none.
     """
     if stored_sink is None:
-        return f"it is not in the database: run {SETUP_COMMAND if has_adoptions else 'relay apply'}"
+        advice = f"run {SETUP_COMMAND if has_adoptions else 'relay apply'}"
+        if not service:
+            advice = f"{NAME_SERVICES_FIRST}; {advice}"
+        return f"it is not in the database: {advice}"
+    if stored_sink.service != service:
+        return f"it belongs to {describe_service(stored_sink.service)}. {NAME_CONFLICT_REMEDY}"
     if stored_sink.shards and not sink.shards:
         return (
             f"the sink is ordered in the database ({stored_sink.shards} shards), but the configuration lacks: "

@@ -22,15 +22,19 @@ from release.reference._keys import (
     summary,
 )
 
+SERVICE_DESCRIPTION = "The owner of the file's sinks, routes, schedules and adoptions. See docs/operations/services.md."
+
 
 def files() -> dict[str, str]:
     definitions: Schema = {}
+    service = {"description": _hint(SERVICE_DESCRIPTION), "type": "string"}
+    sections = {name: _value(form_of(section), definitions) for name, section in SECTIONS.items()}
     schema = {
         "$schema": "http://json-schema.org/draft-07/schema#",
         "$comment": "`make reference` generates this file from the settings classes.",
         "title": "relay.toml",
         "type": "object",
-        "properties": {name: _value(form_of(section), definitions) for name, section in SECTIONS.items()},
+        "properties": {"service": service, **sections},
         "additionalProperties": False,
         "definitions": definitions,
     }

@@ -11,7 +11,8 @@ select current_setting('max_connections')::integer - current_setting('superuser_
  where a.datname <> current_database() and starts_with(a.application_name, 'outbox-relay ')
 
 -- name: configured_sinks
-select name, shards, max_attempts, hand_over, strict, awaits_consumers, extract(epoch from history)::float8, fair_by from relay.sinks
+select name, shards, max_attempts, hand_over, strict, awaits_consumers, extract(epoch from history)::float8, fair_by, service
+  from relay.sinks
 
 -- name: configured_routes
 select kind, sink, lo, hi, shadow from relay.routes
@@ -77,19 +78,23 @@ select coalesce(sum(cardinality(ids)), 0),
 select extract(epoch from now() - replaced_at)::float8 from relay.configurations where digest = %(digest)s and replaced_at is not null
 
 -- name: remember
--- Record `digest` as the current configuration. `before` is the digest of the rows that this apply found, and is recorded as replaced. It
--- may not be listed yet, if an earlier release wrote those rows or an apply kept a sink for its history.
+-- Record `digest` as the service's current configuration. `before` is the digest of the rows that this apply found, and is recorded as
+-- replaced. It may not be listed yet, if an earlier release wrote those rows or an apply kept a sink for its history.
 with ended as (
-  update relay.configurations set replaced_at = now() where replaced_at is null and digest not in (%(before)s, %(digest)s)
+  update relay.configurations set replaced_at = now()
+   where replaced_at is null and service is not distinct from %(service)s::text and digest not in (%(before)s, %(digest)s)
 )
-insert into relay.configurations (digest, replaced_at)
-select %(digest)s::bytea, null::timestamptz union all select %(before)s, now() where %(before)s::bytea <> %(digest)s::bytea
+insert into relay.configurations (digest, replaced_at, service)
+select %(digest)s::bytea, null::timestamptz, %(service)s::text
+ union all
+select %(before)s, now(), %(service)s where %(before)s::bytea <> %(digest)s::bytea
     on conflict (digest) do update set replaced_at = excluded.replaced_at
 
 -- name: begin
 -- The lock timeout is short, because writers queue behind our request to lock the outbox. The idle timeout ends the session if the command
--- freezes while it holds that lock.
-select set_config('lock_timeout', '200ms', true), set_config('idle_in_transaction_session_timeout', '15s', true)
+-- freezes while it holds that lock. The trigger refuse_old_apply reads relay.knows_services.
+select set_config('lock_timeout', '200ms', true), set_config('idle_in_transaction_session_timeout', '15s', true),
+       set_config('relay.knows_services', 'on', true)
 
 -- name: lock_configuration
 lock table relay.sinks, relay.routes in share row exclusive mode
@@ -99,15 +104,16 @@ lock table relay.sinks, relay.routes in share row exclusive mode
 lock table relay.outbox in share mode
 
 -- name: write_sinks
-insert into relay.sinks (name, shards, max_attempts, hand_over, strict, awaits_consumers, history, fair_by)
-select name, shards, max_attempts, hand_over, strict, awaits_consumers, make_interval(secs => history), fair_by
+insert into relay.sinks (name, shards, max_attempts, hand_over, strict, awaits_consumers, history, fair_by, service)
+select name, shards, max_attempts, hand_over, strict, awaits_consumers, make_interval(secs => history), fair_by, service
   from unnest(%(name)s::text[], %(shards)s::smallint[], %(max_attempts)s::integer[], %(hand_over)s::integer[],
-              %(strict)s::boolean[], %(awaits_consumers)s::boolean[], %(history)s::float8[], %(fair_by)s::text[])
-       as new_sinks (name, shards, max_attempts, hand_over, strict, awaits_consumers, history, fair_by)
+              %(strict)s::boolean[], %(awaits_consumers)s::boolean[], %(history)s::float8[], %(fair_by)s::text[],
+              %(service)s::text[])
+       as new_sinks (name, shards, max_attempts, hand_over, strict, awaits_consumers, history, fair_by, service)
     on conflict (name) do update
    set shards = excluded.shards, max_attempts = excluded.max_attempts, hand_over = excluded.hand_over,
        strict = excluded.strict, awaits_consumers = excluded.awaits_consumers, history = excluded.history,
-       fair_by = excluded.fair_by
+       fair_by = excluded.fair_by, service = excluded.service
 
 -- name: delete_routes
 delete from relay.routes r

@@ -2,7 +2,7 @@
 
 -- name: configured
 select name, cron, timezone, kind, payload::text, key, headers::text, sink, priority, max_attempts, dedupe_key, on_duplicate,
-       extract(epoch from expires_after)::float8
+       extract(epoch from expires_after)::float8, service
   from relay.schedules
 
 -- name: lock
@@ -14,10 +14,10 @@ select extract(epoch from clock_timestamp())::float8
 
 -- name: store
 insert into relay.schedules (name, cron, timezone, kind, payload, key, headers, sink, priority, max_attempts, dedupe_key,
-                             on_duplicate, expires_after, next_tick, last_tick, next_local)
+                             on_duplicate, expires_after, next_tick, last_tick, next_local, service)
 values (%(name)s, %(cron)s, %(timezone)s, %(kind)s, %(payload)s::text::json, %(ordering_key)s, %(headers)s::text::json,
         %(sink)s, %(priority)s, %(max_attempts)s, %(dedupe_key)s, %(on_duplicate)s, make_interval(secs => %(expires_after)s),
-        %(next_tick)s, %(last_tick)s, %(next_local)s)
+        %(next_tick)s, %(last_tick)s, %(next_local)s, %(service)s)
 
 -- name: delete
 delete from relay.schedules where name = any(%(names)s)

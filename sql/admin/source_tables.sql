@@ -71,6 +71,24 @@ select distinct n.nspname || '.' || c.relname
     or n.nspname || '.' || c.relname in (select s.name from relay.source_tables s union all select unnest(%(configured)s::text[]))
  order by 1
 
+-- name: unbridged_copies
+-- The tables in other schemas that have this table's name and all its columns, and that no adoption reads. The index on relname finds them.
+select n.nspname || '.' || c.relname
+  from pg_class bridged
+  join pg_class c on c.relname = bridged.relname and c.oid <> bridged.oid
+  join pg_namespace n on n.oid = c.relnamespace
+ cross join lateral (select n.nspname || '.' || c.relname) as qualified (name)
+ where bridged.relname = %(table)s::name and bridged.relnamespace = (select oid from pg_namespace where nspname = %(schema)s::name)
+   and c.relkind in ('r', 'p') and c.relpersistence <> 't' and not c.relispartition and n.nspname <> 'relay'
+   and not exists (select a.attname from pg_attribute a where a.attrelid = bridged.oid and a.attnum > 0 and not a.attisdropped
+                   except
+                   select a.attname from pg_attribute a where a.attrelid = c.oid)
+   and qualified.name <> all (%(configured)s::text[])
+   and not exists (select from relay.source_tables s where s.name = qualified.name or s.relid = c.oid)
+   and not exists (select from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, report)
+                    where a.report ->> 'table' = qualified.name)
+ order by 1
+
 -- name: forget
 delete from relay.source_tables s
  where s.name = %(table)s

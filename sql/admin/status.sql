@@ -129,8 +129,8 @@ select names.name,
 -- name: relays
 -- The running relays, with their reports on their sinks and adoptions.
 select worker, host, version, extract(epoch from clock_timestamp() - started_at)::float8,
-       extract(epoch from clock_timestamp() - seen_at)::float8, sinks::text, adoptions::text, schema_version
-  from relay.live_relays
+       extract(epoch from clock_timestamp() - seen_at)::float8, sinks::text, adoptions::text, schema_version, {admin/services/of_relay}
+  from relay.live_relays r
  order by started_at, worker
 
 -- name: relays_differ

@@ -63,8 +63,8 @@ select format('sink "%s": relay %s cannot renew its leases, so work is stopped a
 
 -- name: old_holds
 -- Holds without an end that are older than a day, and so probably forgotten.
-select format('hold %s has no end, and has stopped messages since %s UTC (%s)',
-              h.id, to_char(h.since at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'), h.reason),
+select format('hold %s has no end, and has stopped messages%s since %s UTC (%s)',
+              h.id, ' of sink "' || h.sink || '"', to_char(h.since at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'), h.reason),
        format('relay release-hold %s', h.id)
   from relay.holds h
  where h.until = 'infinity' and h.since < now() - interval '1 day'
@@ -227,15 +227,15 @@ select format('replay %s has not moved since %s UTC, and keeps all history of si
  order by r.id
 
 -- name: unserved_sinks
--- Sinks that none of the running relays serves. `Status.problems` reports the case that no relay runs. A relay of an earlier
--- release does not report its sinks.
+-- Sinks that none of the running relays serves. `Status.problems` reports the case that no relay of their service runs. A relay of an
+-- earlier release does not report its sinks.
 select format('sink "%s": no relay serves it%s', s.name,
               coalesce(': ' || (select string_agg(distinct format('%s: %s', v.host, v.waits), '; ')
                                   from relay.serving v where v.sink = s.name),
                        '; add it to the configuration of a relay, or remove it by relay apply'))
   from relay.sinks s
  where s.paused_at is null
-   and exists (select from relay.live_relays)
+   and exists (select from relay.live_relays r where {admin/services/of_relay} is not distinct from s.service)
    and not exists (select from relay.live_relays r where r.sinks is null)
    and not exists (select from relay.serving v where v.sink = s.name and v.waits is null)
  order by s.name
@@ -256,9 +256,12 @@ select format('sink "%s", claims that ran out and are not ended: %s, the first a
  group by c.sink
 
 -- name: waiting_relays
--- Relays that do not serve one of their sinks, which another relay does serve.
+-- Relays that do not serve one of their sinks, which another relay does serve. If the sink is another service's, the
+-- relay reports that as drift, which fails only its own service's check.
 select format('sink "%s": relay %s does not serve it: %s', v.sink, v.worker, v.waits)
   from relay.serving v
+  join relay.live_relays r using (worker)
  where v.waits is not null
+   and not exists (select from relay.sinks s where s.name = v.sink and s.service is distinct from {admin/services/of_relay})
    and exists (select from relay.serving o where o.sink = v.sink and o.waits is null)
  order by v.sink, v.worker

@@ -15,7 +15,7 @@ select set_config('statement_timeout', %(milliseconds)s, true),
 select extract(epoch from clock_timestamp() - pg_last_xact_replay_timestamp())::float8
 
 -- name: sinks
-select name, shards, paused_at, left(paused_reason, 300) as paused_reason, resharding, max_attempts, fair_by,
+select name, shards, paused_at, left(paused_reason, 300) as paused_reason, resharding, max_attempts, fair_by, service,
        extract(epoch from history)::float8 as history
   from relay.sinks
  order by name

@@ -1,7 +1,7 @@
 -- A relay process: its registration, the sinks that it may serve, notifications, and `--drain`. Run by relay/process/.
 
 -- name: known_sinks
-select name, shards, case when resharding then 'its messages are being moved: relay reshard' else paused_reason end as paused
+select name, shards, case when resharding then 'its messages are being moved: relay reshard' else paused_reason end as paused, service
   from relay.sinks
 
 -- name: register
@@ -110,7 +110,7 @@ select array_remove(array[case when exists ({maintenance/maintenance/missing_ide
                           case when (select min(w.nth) from relay.withdrawn w) is not null then 'withdrawals' end,
                           case when exists ({maintenance/maintenance/expired_claims}) then 'reaper' end], null),
        array({process/process/ready_sinks}), array({process/process/covered_sinks}),
-       (select json_agg(json_build_array(known.name, known.shards, known.paused)) from ({process/process/known_sinks}) known),
+       (select json_agg(json_build_array(known.name, known.shards, known.paused, known.service)) from ({process/process/known_sinks}) known),
        next_due.*, (select id from ({claims/claims/last_id}) allocated (id, server)), open_xids.*, date_part('epoch', clock_timestamp())
   from ({maintenance/maintenance/next_due}) next_due (seconds, destinations, due_from)
  cross join ({claims/claims/open_xids}) open_xids (server, claims, running, next_xid)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import fcntl
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -29,6 +30,8 @@ T = TypeVar("T", bound=BaseSettings)
 
 GATES: Final = {"verified": "1d", "quiet": "0s", "lag": "1m", "deployed": False}
 GATE_COMMENTS: Final = {"verified": "The waiting period at 100%.", "quiet": "The application may keep enqueuing."}
+_OPENING_COMMENT: Final = re.compile(r"(#.*\n)+\n|#:schema.*\n")
+"""A comment that a blank line sets apart from the first section, or an editor's directive, which must stay first."""
 
 
 class ConfigFile:
@@ -36,6 +39,8 @@ class ConfigFile:
 
     def __init__(self, path: Path, database_url: str | None, *, overwrite: bool) -> None:
         self.path, self.exists = path, path.exists() and not overwrite
+        self.service: str | None = None
+        """The service that the new text names, unless the file has that key already."""
         if self.exists:
             load_base(path, os.environ)  # This raises a helpful error if the file is unreadable.
             self.text = read_text(path, MAX_FILE_MIB)
@@ -67,7 +72,9 @@ class ConfigFile:
         adoption = section(
             f"adopt.{name}", escaped(keys), {"native_workers": "The relay is the only reader of this table."}
         )
-        return "\n".join(filter(None, [self.text, section(f"sinks.{sink}", draft.sink) * draft.owns_sink, adoption]))
+        return "\n".join(
+            filter(None, [self._named_text(), section(f"sinks.{sink}", draft.sink) * draft.owns_sink, adoption])
+        )
 
     def with_migration(self, name: str, keys: Mapping[str, Any], new_sink: Mapping[str, Any]) -> str:
         """Return the file's text with a new adoption, its cut-over, and its sink unless `new_sink` is empty."""
@@ -77,13 +84,13 @@ class ConfigFile:
             section(f"cutover.{name}", {"auto_start": True}),
             section(f"cutover.{name}.gates", GATES, GATE_COMMENTS),
         ]
-        return "\n".join(filter(None, [self.text, *sections]))
+        return "\n".join(filter(None, [self._named_text(), *sections]))
 
     def with_changes(self, sources: Sources, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
         """Return the file's text with the settings that differ between two trees of settings."""
         if not (differences := list(_differences(before, after))):
-            return self.text
-        document = tomlkit.parse(self.text)
+            return self._named_text()
+        document = tomlkit.parse(self._named_text())
         for path, value in differences:
             if variable := sources.variable(path):
                 raise UsageError(f"{variable} overrides {'.'.join(path)} in the file, so change that variable")
@@ -92,6 +99,9 @@ class ConfigFile:
                 table = table.setdefault(key, {})
             _replace(table, path[-1], value)
         return document.as_string()
+
+    def _named_text(self) -> str:
+        return with_service(self.text, self.service)
 
     def load(self, text: str, loader: Callable[[Path, Any], T]) -> T:
         """Load the configuration as it would be with this text, without changing the file."""
@@ -119,6 +129,14 @@ class ConfigFile:
             self.path.write_text(text, encoding, newline="\r\n" if "\r\n" in data.decode(encoding) else "\n")
         except OSError as error:
             raise UsageError(f"{self.path}: cannot write the file: {error.strerror}") from error
+
+
+def with_service(text: str, service: str | None) -> str:
+    """Return a file's text with the key `service`, unless it has one. The key follows the file's opening comment."""
+    if service is None or "service" in parse_toml(text):
+        return text
+    header = match[0] if (match := _OPENING_COMMENT.match(text)) else ""
+    return f"{header}service = {toml_value(service)}\n\n{text.removeprefix(header)}".rstrip("\n") + "\n"
 
 
 def read_settings(path: Path) -> dict[str, Any]:

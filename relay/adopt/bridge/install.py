@@ -15,6 +15,7 @@ from psycopg.sql import SQL, Identifier
 
 from relay.admin import apply
 from relay.admin.apply_plan import difference
+from relay.admin.ownership import SEE_SERVICES, NameTaken, OwnedName
 from relay.adopt.bridge.index_build import LOCK_WAIT_S, IndexBuild
 from relay.adopt.cutover import faults, head_start
 from relay.adopt.cutover.stages import has_active_cutover, keeps_head_start, runs_as_bridge
@@ -179,11 +180,18 @@ class Setup:
     def add_sinks(self) -> None:
         sinks = {adoption.sink for adoption in self.adoptions if adoption.sink}
         apply.add_missing(self.database, self.settings, sinks, self.on_notice)
-        if difference(self.database.query, self.settings):
+        changes = difference(self.database.query, self.settings)
+        if changes.transfers:
+            self.on_notice(f"Warning: {NameTaken(changes.transfers)}")
+            # The later steps would follow the other service's cut-over, which is stored by the adoption's name.
+            self.adoptions = [
+                adoption for adoption in self.adoptions if OwnedName("adoption", adoption.name) not in changes.transfers
+            ]
+        elif changes:
             self.on_notice(
                 "Warning: the database has other sinks, routes or schedules than this configuration, and they were "
-                "left as they are. Keep all of them in one file, because relay apply removes the rest: see relay apply "
-                "--dry-run"
+                "left as they are. To compare them, run: relay apply --dry-run. If they belong to another service, "
+                f"{SEE_SERVICES}"
             )
 
     def finish(self, new_database: Callable[[], Database], *, is_patient: bool) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from relay.admin.ownership import OwnedName, Owners
 from relay.adopt.bridge.config_file import ConfigFile
 from relay.adopt.planning.plan import Planner, Relation
 from relay.basics.statements import statement
@@ -28,7 +29,7 @@ class Names(NamedTuple):
     new_sink: str
     former_sink: FormerSink | None
     unconfigured: list[str]
-    """The database's other sinks and adoptions that the file lacks."""
+    """The database's other sinks and adoptions of the file's service, which the file lacks."""
 
     def sink(self, settings: Mapping[str, Any]) -> str:
         """Return the name for a sink with these settings. No relay could serve the former sink with another order."""
@@ -38,17 +39,19 @@ class Names(NamedTuple):
         return self.new_sink
 
 
-class _KnownNames(NamedTuple):
+class KnownNames(NamedTuple):
     sinks: list[str]
     adoptions: list[str]
     previous_adoption: str | None
     """The adoption with which a relay has read the table before."""
 
 
-def choose_names(database: Database, planner: Planner, file: ConfigFile, table: Relation, *, force: bool) -> Names:
+def choose_names(
+    database: Database, planner: Planner, file: ConfigFile, table: Relation, owners: Owners, *, force: bool
+) -> Names:
     """Return the names for a new adoption of `table`. Raises `UsageError` if the table must not get one."""
     qualified_name = ".".join(table)
-    known = _known_names(database, qualified_name)
+    known = read_known_names(database, qualified_name)
     if known.previous_adoption and not force:
         raise UsageError(
             f"a relay has read {qualified_name} with [adopt.{known.previous_adoption}], which {file.path} lacks. "
@@ -61,30 +64,48 @@ def choose_names(database: Database, planner: Planner, file: ConfigFile, table: 
     other_sinks = set(known.sinks)
     if former_sink:
         other_sinks.discard(former_sink.name)
-    other_names = {*other_sinks, *known.adoptions}
-    unconfigured = sorted(name for name in other_names - {previous_name} if _is_free(planner, name))
+    foreign_names = {
+        owned.name for owned, owner in owners.items() if owner != file.service and owned.type != "schedule"
+    }
+    other_names = {*other_sinks, *known.adoptions, *foreign_names}
+    unconfigured = sorted(name for name in other_names - foreign_names - {previous_name} if _is_free(planner, name))
     if previous_name:
         return Names(previous_name, previous_name, former_sink, unconfigured)
     stem = qualified_name.removeprefix("public.").replace(".", "-")
     adoption = planner.free_name(stem, other_names)
-    new_sink = planner.free_name(stem, [*known.sinks, *known.adoptions])
+    new_sink = planner.free_name(stem, [*known.sinks, *other_names])
     return Names(adoption, new_sink, former_sink, unconfigured)
 
 
-def _known_names(database: Database, table_name: str) -> _KnownNames:
+def names_of_table(database: Database, file: ConfigFile, table: Relation) -> list[OwnedName]:
+    """Return the adoption and the sink with which the table has been bridged before, as far as they are known."""
+    qualified_name = ".".join(table)
+    known = read_known_names(database, qualified_name)
+    names = []
+    if adoption := known.previous_adoption or file.former_name(table):
+        names.append(OwnedName("adoption", adoption))
+    if known.sinks:
+        names += [OwnedName("sink", sink.name) for sink in _former_sinks(database, qualified_name)]
+    return names
+
+
+def read_known_names(database: Database, table_name: str) -> KnownNames:
     with suppress(ActionRequired):  # The schema need not exist yet.
         (row,) = database.query(statement("adopt/bridge/known"), {"table": table_name})
-        return _KnownNames(*row)
-    return _KnownNames(sinks=[], adoptions=[], previous_adoption=None)
+        return KnownNames(*row)
+    return KnownNames(sinks=[], adoptions=[], previous_adoption=None)
 
 
 def _former_sink(database: Database, planner: Planner, table_name: str) -> FormerSink | None:
+    return next((sink for sink in _former_sinks(database, table_name) if _is_free(planner, sink.name)), None)
+
+
+def _former_sinks(database: Database, table_name: str) -> list[FormerSink]:
     with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the audit log.
-        for row in database.query(statement("adopt/bridge/former_sink"), {"table": table_name}):
-            sink = FormerSink(*row)
-            if _is_free(planner, sink.name):
-                return sink
-    return None
+        return [
+            FormerSink(*row) for row in database.query(statement("adopt/bridge/former_sink"), {"table": table_name})
+        ]
+    return []
 
 
 def _is_free(planner: Planner, name: str) -> bool:

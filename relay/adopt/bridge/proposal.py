@@ -19,6 +19,7 @@ from relay.adopt.bridge.names import Names, choose_names
 from relay.adopt.bridge.new_sink import sink_for_library, with_answers, with_readable_codec
 from relay.adopt.bridge.poller_sql import without_outer_quotes
 from relay.adopt.bridge.request import Request
+from relay.adopt.bridge.service import read_all_owners
 from relay.adopt.cutover.stages import runs_as_bridge
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation
@@ -28,7 +29,7 @@ from relay.config.adoptions import AdoptionSettings
 from relay.config.key_paths import nearest
 from relay.config.load import load
 from relay.config.settings import Settings
-from relay.config.sources import Sources
+from relay.config.sources import SERVICE_VARIABLE, Sources
 from relay.database.connection import Database
 from relay.errors import ActionRequired, UsageError
 
@@ -91,11 +92,12 @@ def propose(
     if adoption:
         return _revised_library(file, settings, adoption, request)
     library_keys = planner.library_keys(table)
-    names = choose_names(database, planner, file, table, force=request.force)
+    names = choose_names(database, planner, file, table, read_all_owners(database), force=request.force)
     if names.unconfigured:
         on_notice(
             f"Warning: this database also has {', '.join(names.unconfigured)}, which {file.path} lacks. "
-            "A database has one configuration, so add the bridge to that file with --config FILE"
+            "Each relay apply would remove the other file's sinks. Add the bridge to that file with --config FILE, or "
+            f"if this is another service, pass --service NAME (in a container, {SERVICE_VARIABLE})"
         )
     sink = _sink_keys(settings, request)
     # The draft infers states and formats from the rows, so the role must be able to read them.

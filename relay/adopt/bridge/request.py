@@ -27,6 +27,7 @@ class Request:
     """The facts, settings and problems that --accept names."""
     migrates: bool
     force: bool
+    service: str | None = None
 
     @property
     def states_condition(self) -> bool:

@@ -29,7 +29,7 @@ from relay.database.bisection import bisect_batch
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.database.locks import NoticeCallback, retry_for_locks
-from relay.errors import RUN_SETUP, ActionRequired, RelayError
+from relay.errors import NAME_SERVICES_FIRST, RUN_SETUP, ActionRequired, RelayError
 
 JOBS_PER_RESTORE: Final = 1000
 """The number of jobs that one statement restores."""
@@ -99,7 +99,7 @@ def _halted(database: Database, sink: str, on_notice: NoticeCallback) -> Iterato
     """
     sink_counts = reshard.shards_and_messages(database, sink)
     if sink_counts is None:
-        raise ActionRequired(f'sink "{sink}" is not in the database; {RUN_SETUP}')
+        raise ActionRequired(f'sink "{sink}" is not in the database; {NAME_SERVICES_FIRST}; {RUN_SETUP}')
     shards, _ = sink_counts
     # Only a reshard must wait for the open transactions of writers. If the sink is already halted, a reshard may be in
     # progress, so the rollback waits for them too.

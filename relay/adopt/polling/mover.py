@@ -19,6 +19,7 @@ from relay.adopt.libraries import table_checks
 from relay.adopt.polling.backpressure import Backpressure, SinkHealth
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.limits import SinkLimits
+from relay.adopt.polling.ownership import OwnershipCheck
 from relay.adopt.polling.pacing import MAX_IDLE_PAUSE_S, MIN_PAUSE_S, Pauses, Sleep
 from relay.adopt.polling.poller import Overtaking, Poller
 from relay.adopt.polling.reporter import Reporter
@@ -31,7 +32,14 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.failures import is_lock_timeout, is_row_error
 from relay.database.scans import NO_FLOORS
-from relay.errors import RUN_SETUP, ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
+from relay.errors import (
+    NAME_SERVICES_FIRST,
+    RUN_SETUP,
+    ActionRequired,
+    DatabaseTooSlow,
+    DatabaseUnavailable,
+    RelayError,
+)
 
 
 class Mover:
@@ -47,6 +55,7 @@ class Mover:
         routed_to: without `sink`, the sinks that the routes may choose.
         health: returns the state of a sink by its name.
         floors: returns the parameters of `sql/maintenance/floors.sql`.
+        service: returns the relay's service.
     """
 
     def __init__(
@@ -62,6 +71,7 @@ class Mover:
         routed_to: Collection[SinkSettings] = (),
         health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
+        service: Callable[[], str | None] = lambda: None,
     ) -> None:
         sinks = [sink] if sink else routed_to
         self.adoption = adoption
@@ -82,6 +92,7 @@ class Mover:
         self.sleep = Sleep(wait)
         self.poller = Poller(new_transfer(adoption, SinkLimits(sink), may_combine=True), sinks, self.sleep)
         self.rollout = rollout(database, self.poller)
+        self.ownership = OwnershipCheck(database, adoption, service)
         self._database = database
         self._wake_workers = moved
         self._default_share = share
@@ -103,6 +114,7 @@ class Mover:
         self.sleep.begin_round()
         started = time.monotonic()
         try:
+            self.ownership.run()
             result = self._move_batch()
             self._reporter.register_table(self.mode.share)
             result = self.rollout.after_round(result, time.monotonic() - started, self._pauses.idle_poll_s)
@@ -165,7 +177,9 @@ class Mover:
 
     def _state_of(self, row: Any) -> State:
         if not row.has_sink:
-            raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; {RUN_SETUP}')
+            raise ActionRequired(
+                f'sink "{self.adoption.sink}" is not in the database; {NAME_SERVICES_FIRST}; {RUN_SETUP}'
+            )
         share = self._default_share if row.share is None else row.share
         if row.share is None and not share:
             self._reporter.log_not_started()

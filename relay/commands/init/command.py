@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from contextlib import nullcontext
 from importlib import resources
+from pathlib import Path
 from typing import Any
 
 import click
@@ -53,6 +55,7 @@ Wrote {file}. Next:
 @click.option("--dry-run", is_flag=True, help="Only show what --table would do.")
 @click.option("--no-payload", is_flag=True, help="Mask the values of the example row.")
 @click.option("--jobs", multiple=True, metavar="MODULE", help="Run the Python jobs of this module; may be repeated.")
+@single_option("--service", metavar="NAME", help="Name the file's service, to share the database with other services.")
 @click.option("--url", metavar="URL", help="Write this database URL into the file.")
 @click.option("--apply", "applies", is_flag=True, help="Then run `relay migrate` and `relay apply`.")
 @click.option("--force", is_flag=True, help="Overwrite the file if there is one.")
@@ -63,6 +66,7 @@ def init(
     /,
     table: str | None,
     jobs: tuple[str, ...],
+    service: str | None,
     url: str | None,
     applies: bool,
     force: bool,
@@ -80,6 +84,9 @@ def init(
 
     Without --table or --jobs, the command writes a configuration that delivers relay.outbox to Redis Streams.
     """
+    from relay.commands.init.service import parse_service
+
+    service = parse_service(service)
     applies_variables = False
     if table is None and container.variable("TABLE") and not jobs:
         applies_variables = not any(value for name, value in bridge_options.items() if name not in ("yes", "accept"))
@@ -92,7 +99,7 @@ def init(
         if jobs or applies:
             raise UsageError("expected --table without --jobs and --apply; to install without asking, pass --yes")
         with container.reporting_changes(context.obj) if applies_variables else nullcontext():
-            set_up_table(context.obj, table, url, force, **bridge_options)
+            set_up_table(context.obj, table, url, force, service=service, **bridge_options)
         if applies_variables:
             container.record_variables(context.obj)
         return
@@ -103,19 +110,36 @@ def init(
     from relay.config.sources import config_file
 
     options: Globals = context.obj
-    file, starter = config_file(options.config, os.environ), _starter(jobs, url)
-    try:
-        with file.open("w" if force else "x", encoding="utf-8") as target:
-            target.write(starter)
-    except FileExistsError as error:
-        raise UsageError(f"{file}: the file exists already: --force overwrites it") from error
-    except OSError as error:
-        raise UsageError(f"{file}: cannot write the file: {error.strerror}") from error
+    file = config_file(options.config, os.environ)
+    starter = _starter(jobs, url)
+    _write(file, starter, service, overwrite=force)
+    if applies and not service and sys.stdin.isatty():
+        _offer_service(options, file, starter)
     if applies:
         context.invoke(migrate, as_json=as_json)
         context.invoke(apply, as_json=as_json)
     text = f"Wrote and applied {file}. Next: relay run" if applies else NEXT_STEPS.format(file=file)
     print_result(text, {"file": file}, as_json=as_json)
+
+
+def _write(file: Path, starter: str, service: str | None, *, overwrite: bool) -> None:
+    from relay.adopt.bridge.config_file import with_service
+
+    try:
+        with file.open("w" if overwrite else "x", encoding="utf-8") as target:
+            target.write(with_service(starter, service))
+    except FileExistsError as error:
+        raise UsageError(f"{file}: the file exists already: --force overwrites it") from error
+    except OSError as error:
+        raise UsageError(f"{file}: cannot write the file: {error.strerror}") from error
+
+
+def _offer_service(options: Globals, file: Path, starter: str) -> None:
+    from relay.commands.init.service import ask_for_service_of_starter
+
+    settings = options.base()
+    if not settings.service and (service := ask_for_service_of_starter(settings)):
+        _write(file, starter, service, overwrite=True)
 
 
 def _starter(jobs: tuple[str, ...], url: str | None) -> str:

@@ -18,18 +18,21 @@ from relay.adopt.bridge.names import Names
 from relay.adopt.bridge.proposal import LibraryProposal, Proposal, TableProposal, propose, with_consumer_group
 from relay.adopt.bridge.records import TIME_LIMIT_S
 from relay.adopt.bridge.request import Request
+from relay.adopt.bridge.service import choose_service
 from relay.adopt.cutover import head_start
+from relay.adopt.planning.plan import Planner
 from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.init import migration, script
 from relay.commands.init.console import Console, fitted
 from relay.commands.init.dialogue import Dialogue
 from relay.commands.init.screens import Screens
+from relay.commands.init.service import ask_for_service
 from relay.commands.init.setup import connector, report_remaining, setup_database
 from relay.commands.migration_steps import FIRST_STEPS, print_steps
 from relay.commands.output import confirm, print_notice
 from relay.config.load import load, load_base
-from relay.config.settings import Settings, SinkSettings
+from relay.config.settings import BaseSettings, Settings, SinkSettings
 from relay.config.sources import TEXT_VARIABLE, config_file
 from relay.config.text import parse_toml
 from relay.database.connection import Database
@@ -71,6 +74,7 @@ class Flow:
             if self.database_url not in (None, base.sources.copy().at("database", "url")):
                 raise UsageError(f"--url differs from {base.database_origin()}, which relay run would use")
             with setup_database(self.options, base) as database:
+                file.service = self._service(database, file, base)
                 proposal = self._confirmed(database, propose(database, file, base.sources, self.request, print_notice))
                 if proposal.names:
                     _report_former_sink(proposal.names, proposal.text)
@@ -87,6 +91,13 @@ class Flow:
     @property
     def _is_interactive(self) -> bool:
         return sys.stdin.isatty() and not (self.has_consent or self.dry_run)
+
+    def _service(self, database: Database, file: ConfigFile, base: BaseSettings) -> str | None:
+        table = Planner(database, base.sources).table_named(self.request.table_name)
+        service, other_names = choose_service(database, file, base, table, self.request.service)
+        if other_names and self._is_interactive:
+            return ask_for_service(database, other_names)
+        return service
 
     def _migrates(self, proposal: Proposal) -> bool:
         return self.request.migrates or isinstance(proposal, LibraryProposal)
@@ -159,6 +170,8 @@ class Flow:
         adoption = installation.adoption
         migrates = self._migrates(proposal)
         additions = [f'the sink "{adoption.sink}", if it is new', *(step.sql for step in installation.steps)]
+        if service := installation.settings.service:
+            additions[0] += f', for the service "{service}"'
         if installation.needs_schema:
             additions.insert(0, 'the schema "relay" of this release, as relay migrate installs it')
         if migrates:

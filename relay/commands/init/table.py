@@ -24,6 +24,7 @@ def set_up_table(
     no_payload: bool,
     celery: str | None = None,
     sink: str | None = None,
+    service: str | None = None,
     yes: bool = False,
     migrates: bool = False,
     dry_run: bool = False,
@@ -53,5 +54,7 @@ def set_up_table(
     settings = dict(parse_setting(without_outer_quotes(line)) for line in lines if line.strip())
     message = "\n, ".join(filter(None, send))
     facts = {fact: source for fact, source in zip(FACTS, (where, done, message), strict=True) if source}
-    request = Request(without_outer_quotes(table).strip(), new_sink, sink, facts, settings, accepted, migrates, force)
+    request = Request(
+        without_outer_quotes(table).strip(), new_sink, sink, facts, settings, accepted, migrates, force, service
+    )
     Flow(options, request, url, has_consent=yes, shows_payload=not no_payload, dry_run=dry_run, installs=installs).run()

@@ -1,0 +1,63 @@
+"""Refuses an apply that would affect another service, unless the user has asked for that."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, LiteralString, NamedTuple
+
+from relay.admin.apply_plan import Difference
+from relay.admin.ownership import SEE_SERVICES, NameTaken, describe_service
+from relay.admin.routes import Overlap
+from relay.basics.statements import statement
+from relay.database.migrations import FIRST_SERVICES
+from relay.errors import ActionRequired
+
+Query = Callable[[LiteralString, dict[str, Any]], list[tuple[Any, ...]]]
+
+MAX_NAMED: Final = 5
+"""The number of overlaps, or of relays, that an error names."""
+
+
+class Consent(NamedTuple):
+    """What an apply may do to other services. Neither follows from `--yes`, which deployments always pass."""
+
+    take_ownership: bool = False
+    allow_overlap: bool = False
+
+
+NO_CONSENT: Final = Consent()
+
+
+def check_consent(query: Query, changes: Difference, consent: Consent) -> None:
+    """Raise `ActionRequired` if `changes` need a consent that was not given, or relays of a newer release."""
+    if changes.transfers and not consent.take_ownership:
+        raise NameTaken(changes.transfers)
+    if changes.overlaps and not consent.allow_overlap:
+        overlaps = "; ".join(map(describe_overlap, changes.overlaps[:MAX_NAMED]))
+        raise ActionRequired(
+            f"nothing was applied: {overlaps}. A message that matches both routes would go to both sinks. Narrow the "
+            f"route. If you want those copies, pass --allow-overlap once, and {SEE_SERVICES}"
+        )
+    if changes.service:
+        check_no_old_relays(query)
+
+
+def describe_overlap(overlap: Overlap) -> str:
+    route, other_route, other_service = overlap
+    return (
+        f"route {route.kind} → {route.sink} overlaps route {other_route.kind} → {other_route.sink} of "
+        f"{describe_service(other_service)}"
+    )
+
+
+def check_no_old_relays(query: Query) -> None:
+    """Raise `ActionRequired` if the first named service must wait for an upgrade of the running relays.
+
+    Such a relay would serve another service's sink, and its deployment's next apply would fail.
+    """
+    rows = query(statement("admin/services/old_relays"), {"first_version": FIRST_SERVICES})
+    if relays := [relay for (relay,) in rows]:
+        raise ActionRequired(
+            "the first named service cannot be created while relays of an older release run "
+            f"({', '.join(relays[:MAX_NAMED])}): upgrade them to release 1.23 or later"
+        )

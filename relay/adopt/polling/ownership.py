@@ -1,0 +1,42 @@
+"""Keeps a mover from reading its table under a name that belongs to another service."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from relay.admin.ownership import NameTaken, claim_adoption
+from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.runtime.timers import Interval
+
+CHECK_INTERVAL_S: Final = 10.0
+"""Seconds between two checks. The hand-over of a sink does not wait for them, because the supervisor sees it too."""
+
+
+class OwnershipCheck:
+    """Checks who owns an adoption and its sink. A cut-over's percentage is stored by the adoption's name.
+
+    Args:
+        service: returns the relay's service, which a reload can change.
+    """
+
+    def __init__(self, database: Database, adoption: AdoptionSettings, service: Callable[[], str | None]) -> None:
+        self.is_foreign = False
+        """True if the last check has failed."""
+        self._database = database
+        self._adoption = adoption
+        self._service = service
+        self._timer = Interval(CHECK_INTERVAL_S)
+
+    def run(self) -> None:
+        """Raise `NameTaken` if the adoption or its sink belongs to another service."""
+        if not self._timer.is_due():
+            return
+        try:
+            claim_adoption(self._database, self._service(), self._adoption.name, self._adoption.sink)
+        except NameTaken:
+            self.is_foreign = True
+            raise
+        self.is_foreign = False
+        self._timer.restart()

@@ -1,0 +1,54 @@
+-- The services that own the sinks, schedules and adoptions. Null stands for the files that name no service.
+
+-- name: sinks
+select name, service from relay.sinks
+
+-- name: schedules
+select name, service from relay.schedules
+
+-- name: of_relay
+-- The service of the row `r` of relay.relays. Each of its sinks' entries has it, because a migration cannot add a column to
+-- relay.live_relays.
+(select min(entry.report ->> 'service') from jsonb_each(r.sinks) as entry (name, report))
+
+-- name: adoptions
+-- Each adoption's name and service, and whether a cut-over or a watched table still uses the name. The files without a service record no
+-- owner, so their adoptions are known only from that use, or from their relays.
+with used as (
+  select adoption as name from relay.cutovers union select adoption from relay.source_tables where adoption <> ''
+), known as (
+  select name from used
+   union
+  select name from relay.adoption_owners
+   union
+  select jsonb_object_keys(r.adoptions) from relay.relays r where {admin/services/of_relay} is null and {process/process/is_live}
+)
+select known.name, o.service, known.name in (select name from used)
+  from known left join relay.adoption_owners o using (name)
+
+-- name: claim_adoption
+-- Returns the adoption's owner, which is `service` unless another service was first.
+insert into relay.adoption_owners as o (name, service) values (%(name)s, %(service)s)
+    on conflict (name) do update set service = o.service
+returning o.service
+
+-- name: write_adoptions
+insert into relay.adoption_owners (name, service)
+select * from unnest(%(name)s::text[], %(service)s::text[])
+    on conflict (name) do update set service = excluded.service
+
+-- name: delete_adoptions
+delete from relay.adoption_owners where name = any(%(name)s)
+
+-- name: old_relays
+-- The versions and hosts of the running relays that do not know about services. No row if the database has a named service already.
+select distinct format('%%s on %%s', coalesce(r.version, 'an early release'), coalesce(r.host, r.worker))
+  from relay.live_relays r
+ where coalesce(r.schema_version, 0) < %(first_version)s
+   and not exists (select from relay.sinks s where to_jsonb(s) ->> 'service' is not null)
+ order by 1
+
+-- name: mark_replaced
+-- After a hand-over, the former owners' files are outdated.
+update relay.configurations set replaced_at = now()
+ where replaced_at is null and array_position(%(services)s::text[], service) is not null
