@@ -101,6 +101,11 @@ hooks:
   allowRemovals: false
   # With allowRemovals or gitops: whether it may also shorten or end a history, which deletes delivered messages.
   allowHistoryLoss: false
+  # For services that share a database: see docs/operations/services.md. Set each only for the upgrade that needs it.
+  # Whether it may take over the names of another service (`relay apply --take-ownership`).
+  takeOwnership: false
+  # Whether a new route may match the same messages as another service's route (`relay apply --allow-overlap`).
+  allowOverlap: false
   # Seconds that a rollback, or an upgrade with gitops, waits for the relays to empty a sink that it removes.
   drainSeconds: 30
   backoffLimit: 1

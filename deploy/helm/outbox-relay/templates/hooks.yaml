@@ -7,6 +7,7 @@ By their steps, every database is checked before the first is migrated.
 {{- $first := include "relay.hookAnnotations" (dict "root" $ "name" "" "step" 0) | fromYaml }}
 {{- /* Older images ignore an unknown variable, but refuse an unknown option. */}}
 {{- $drain := dict "OUTBOX_RELAY_APPLY_DRAIN" (printf "%ds" (dig "drainSeconds" 30 $hooks | int)) }}
+{{- $overlap := ternary (dict "OUTBOX_RELAY_APPLY_ALLOW_OVERLAP" "true") dict (default false $hooks.allowOverlap) }}
 
 {{- $jobs := list }}
 {{- if $hooks.check }}
@@ -24,11 +25,13 @@ By their steps, every database is checked before the first is migrated.
   {{- end }}
   {{- $env := ternary dict (deepCopy $drain) (eq $gitops "none") }}
   {{- if and $hooks.migrate (dig "setup" true $hooks) }}{{ $_ := set $env "OUTBOX_RELAY_APPLY_SETUP" "true" }}{{ end }}
-  {{- $jobs = append $jobs (dict "name" "apply" "step" 3 "role" "owner" "args" $args "env" $env) }}
+  {{- /* A rollback takes no ownership, because the names may have been handed on since. */}}
+  {{- if $hooks.takeOwnership }}{{ $_ := set $env "OUTBOX_RELAY_APPLY_TAKE_OWNERSHIP" "true" }}{{ end }}
+  {{- $jobs = append $jobs (dict "name" "apply" "step" 3 "role" "owner" "args" $args "env" (merge $env $overlap)) }}
 {{- end }}
 {{- if and $hooks.apply (ne $gitops "argocd") }}
   {{- /* A rollback takes no values, and must remove what the upgrade added. It leaves the schema and histories as they are. */}}
-  {{- $jobs = append $jobs (dict "name" "rollback" "step" 3 "role" "owner" "env" $drain
+  {{- $jobs = append $jobs (dict "name" "rollback" "step" 3 "role" "owner" "env" (merge (dict) $drain $overlap)
         "args" (list "apply" (printf "--reason=Rollback of Helm release %s" .Release.Name) "--keep-history" "--yes")) }}
 {{- end }}
 
