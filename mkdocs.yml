@@ -99,6 +99,7 @@ nav:
       - Troubleshooting and runbooks: operations/troubleshooting.md
       - Tuning: operations/tuning.md
       - Scaling out: operations/scaling.md
+      - Services that share a database: operations/services.md
       - Vacuum and watchdog: operations/vacuum.md
       - Upgrades: operations/upgrading.md
       - Backup and restore: operations/backup-restore.md
