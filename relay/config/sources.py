@@ -219,7 +219,7 @@ class Sources:
             return
         line = self._problem_line(path, expected, self._describe_value(path) if got is None else got)
         raw_value = find(self._raw_tree, self._supplying_path(path))
-        is_setting = len(path) > (2 if path[0] in NAMED else 1)
+        is_setting = path == ("service",) or len(path) > (2 if path[0] in NAMED else 1)
         if is_setting and (references := sorted(referenced(raw_value))):
             line += f" (from {', '.join('${' + reference + '}' for reference in references)})"
         self.problems.append(line)

@@ -49,11 +49,11 @@ select k.name, k.adoption, k.sink,
  order by k.name, k.adoption
 
 -- name: share
--- The share of an adoption's cut-over, which is null without one; whether its sink is paused; whether any relay runs;
+-- The share of an adoption's cut-over, which is null without one; whether its sink is paused; whether a relay of its service runs;
 -- whether its table exists; and whether the cut-over has been at 100 percent.
 select (select c.share from relay.cutovers c where c.adoption = %(adoption)s),
        exists (select from relay.sinks s where s.name = %(sink)s and s.paused_at is not null),
-       exists (select from relay.live_relays),
+       exists (select from relay.live_relays r where {admin/services/of_relay} is not distinct from %(service)s::text),
        exists (select from pg_class k join pg_namespace n on n.oid = k.relnamespace
                 where n.nspname = %(schema)s::name and k.relname = %(table)s::name),
        exists (select from relay.cutover_log l join relay.cutovers c using (adoption)

@@ -269,7 +269,9 @@ def current_source_tables(
     for adoption in adoptions:
         name = ".".join(adoption.adapter.table)
         reported_table = tables.get((name, adoption.name))
-        if counted_table := _count_table(database, adoption, reported_table, thorough=thorough, max_age=max_age):
+        if counted_table := _count_table(
+            database, settings.service, adoption, reported_table, thorough=thorough, max_age=max_age
+        ):
             counted_table.is_bridge = adoption.is_bridge
             tables[name, adoption.name] = counted_table
     return sorted(tables.values(), key=lambda table: (table.name, table.adoption or ""))
@@ -277,6 +279,7 @@ def current_source_tables(
 
 def _count_table(
     database: Database,
+    service: str | None,
     adoption: AdoptionSettings,
     reported_table: SourceTable | None,
     *,
@@ -285,7 +288,7 @@ def _count_table(
 ) -> SourceTable | None:
     """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
     schema, name = adoption.adapter.table
-    params = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
+    params = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name, "service": service}
     ((share, is_paused, has_relays, exists, was_complete),) = database.query(
         statement("admin/source_tables/share"), params
     )
