@@ -89,6 +89,14 @@ TESTS = {
         "integration/adopt/bridge/test_setup.py",
         "test_a_relays_setup_adds_no_route_to_a_configured_database",
     ),
+    "an apply removes another service's sinks": (
+        "integration/services/test_apply.py",
+        "test_each_deployment_keeps_what_the_other_has_applied",
+    ),
+    "a relay serves another service's sink": (
+        "integration/services/test_delivery.py",
+        "test_a_relay_with_a_copied_sink_takes_no_message_even_while_the_owner_is_down",
+    ),
     "false counts as consent": ("integration/adopt/bridge/test_setup.py", "test_a_false_setup_variable_is_no_consent"),
     "other writers fill a bridge's buffer": (
         "integration/adopt/outboxes/test_polling.py",

@@ -16,8 +16,12 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a transfer in steps resends rows that still wait": [
         ("relay/adopt/polling/transfer.py", 'adapter.has("unfinished")', "False")
     ],
-    "a relay's setup adds a route": [
-        ("relay/admin/apply.py", ' and not list(query(statement("admin/apply/configured_sinks")))', "")
+    "a relay's setup adds a route": [("relay/admin/apply.py", "(has_sinks or ", "(")],
+    "an apply removes another service's sinks": [
+        ("relay/admin/apply_plan.py", "sink.service == service or", "True or")
+    ],
+    "a relay serves another service's sink": [
+        ("relay/process/supervisor.py", "stored_sink.service != service", "False")
     ],
     "false counts as consent": [
         (

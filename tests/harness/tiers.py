@@ -32,6 +32,9 @@ CORE = (
     *_files("contract/adopt", "solid_queue table"),
     "e2e/test_cli_cutover.py::test_jobs_move_by_share_and_come_back",
     *_files("e2e", "readme"),
+    "integration/services/test_apply.py::test_a_catch_all_route_and_another_service_need_consent_in_either_order",
+    "integration/services/test_apply.py::test_a_shared_file_is_split_in_one_step",
+    "integration/services/test_init.py::test_the_second_team_is_asked_and_then_both_can_deploy",
     # Sinks.
     *_files("contract", "contract http_contract"),
     "contract/test_kafka_contract.py::TestKafka::",

@@ -302,6 +302,24 @@ def test_only_its_own_value_lets_a_hook_shorten_a_history(hooks, flags):
     assert args["rollback"][2:] == ["--keep-history", "--yes"]
 
 
+@pytest.mark.parametrize(
+    ("hooks", "of_apply", "of_rollback"),
+    [
+        ({"allowRemovals": True}, set(), set()),
+        ({"takeOwnership": True}, {"TAKE_OWNERSHIP"}, set()),
+        ({"allowOverlap": True}, {"ALLOW_OVERLAP"}, {"ALLOW_OVERLAP"}),
+    ],
+)
+def test_only_its_own_value_lets_a_hook_affect_another_service(hooks, of_apply, of_rollback):
+    consents = {}
+    for (kind, name), job in Helm(4).render(changed("hooks", hooks)).items():
+        if kind == "Job":
+            names = {variable["name"] for variable in pod_of(job)["containers"][0]["env"]}
+            options = {name.removeprefix("OUTBOX_RELAY_APPLY_") for name in names}
+            consents[name.rpartition("-")[2]] = options & {"TAKE_OWNERSHIP", "ALLOW_OVERLAP"}
+    assert (consents["apply"], consents["rollback"]) == (of_apply, of_rollback)
+
+
 @every_helm
 def test_lint_without_values_names_the_missing_one(helm: Helm) -> None:
     done = helm.run("lint", str(CHART))

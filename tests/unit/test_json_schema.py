@@ -38,7 +38,7 @@ def test_the_command_prints_a_valid_schema_without_a_configuration(tmp_path, mon
 
 
 def test_the_sections_are_those_of_the_loader():
-    assert SECTIONS.keys() == _Sections.model_fields.keys()
+    assert {"service", *SECTIONS} == _Sections.model_fields.keys()
 
 
 def test_every_configuration_that_we_show_is_accepted():

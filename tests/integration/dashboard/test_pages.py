@@ -474,3 +474,15 @@ def test_lists_show_queues_and_on_request_masked_arguments(stage: Stage) -> None
             assert 'queue mailers [{"number": "***", "to": "<b>"}]' in words(asked)
             assert "every 5s" not in asked
             assert not re.search("mailers|number", words(vera.page(f"{path}&arguments=1")))
+
+
+def test_the_pages_name_their_database_and_the_service_of_each_sink(stage: Stage) -> None:
+    ((name,),) = stage.sql("select current_database()")
+    with stage.serve() as served:
+        user = served.user()
+        assert "Service" not in words(user.page("/"))
+        stage.sql("update relay.sinks set service = 'billing' where name = 'orders'")
+        assert words(user.page("/")) == Facts(f"Database {name} ... Service ... orders billing")
+        assert words(user.page("/sinks/orders")) == Facts("service billing")
+        assert [path for path in LISTS if name not in user.page(path)] == []
+        assert name not in served.stranger().get("/login").text

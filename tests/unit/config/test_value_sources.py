@@ -118,9 +118,13 @@ def test_every_setting_through_every_source(tmp_path, monkeypatch, section):
         return repr((loaded.model_dump(), [adoption.cutover for adoption in loaded.adopt.values()]))
 
     cases, failures = list(walk(SCHEMA["properties"][section], base, (section,), set())), []
+    if section == "service":  # The only setting outside a section.
+        cases = [(base, (section,), SCHEMA["properties"][section])]
     assert cases
     for tree, path, schema in cases:
         variable, substituted = "RELAY_" + "__".join(map(str, path)).upper(), changed(tree, path, "${VALUE}")
+        if section == "service":
+            variable = "OUTBOX_RELAY_SERVICE"
         assert isinstance(outcome(tree), str), (path, outcome(tree))
         assert "variable VALUE" in "\n".join(outcome(substituted)), path
         for value in (0, 1, "", ["a"] if '"array"' in json.dumps(schema) else schema.get("default", "a")):
@@ -131,6 +135,8 @@ def test_every_setting_through_every_source(tmp_path, monkeypatch, section):
                 as_text = outcome(changed(tree, path, text))
                 expected = as_text if isinstance(as_text, str) else expected
             outcomes = {variable: outcome(tree, **{variable: text})}
+            if section == "service" and not text:  # Like the container's other variables, a blank one is unset.
+                assert outcomes.pop(variable) == outcome(tree)
             if path[-1] != "payload":  # A reference in a message is always text.
                 outcomes["${VALUE}"] = outcome(substituted, VALUE=text)
                 outcomes["${file:"] = outcome(changed(tree, path, f"${{file:{tmp_path}/value}}"))

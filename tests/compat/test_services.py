@@ -1,0 +1,83 @@
+"""A named service in a database that a team with an earlier release also uses."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.compat.deployment import copies, deploy, in_stream
+from tests.compat.releases import TREE, with_migration
+from tests.harness.facts import Facts
+from tests.servers.base import wait_until
+
+CONFIGURATION = """
+select array(select s::text from relay.sinks s order by 1), array(select r::text from relay.routes r order by 1),
+       array(select name from relay.schedules)
+"""
+
+
+@with_migration
+def test_teams_upgrade_at_different_times(release, database_url, tmp_path, redis_url, redis_client):
+    if release.schema == 2:
+        pytest.skip("its commands do not start on a later schema")
+
+    def stream(name, **keys):
+        return {name: {"type": "redis-stream", "url": redis_url, "stream": name, **keys}}
+
+    def deliver(name):
+        shop.sql("insert into relay.outbox (kind, payload) values ('shop.sold', %s)", f'["{name}"]')
+        wait_until(lambda: name in copies(in_stream(redis_client, "shop")), timeout=60)
+
+    shop = deploy(release, database_url, tmp_path, stream("shop"))
+    (tmp_path / "billing").mkdir()
+    billing = replace(shop, folder=tmp_path / "billing")
+    billing.configure(stream("billing"), service="billing")
+    with shop.relay(release):
+        deliver("before")
+        wait_until(lambda: shop.count("relays"))
+        for command in (["apply", "--setup", "--yes"], ["run", "--setup", "--drain"]):
+            refused = billing.run(TREE, *command)
+            assert (refused.returncode, refused.stderr) == (1, Facts("older release ... upgrade"))
+        deliver("after the migration")
+        shop.configure(stream("shop", max_attempts=3))
+        shop.must(release, "apply")
+    wait_until(lambda: not shop.count("live_relays"), timeout=60)
+
+    billing.must(TREE, "apply")
+    before = shop.sql(CONFIGURATION)
+    for sinks in (stream("shop"), stream("shop", max_attempts=5) | stream("billing")):
+        shop.configure(sinks)
+        refused = shop.run(release, "apply", "--yes")
+        assert (refused.returncode, refused.stderr) == (1, Facts("1.23 ... upgrade"))
+        assert shop.sql(CONFIGURATION) == before
+
+    shop.configure(stream("shop", max_attempts=3))
+    with shop.relay(release):
+        deliver("after a rollback")
+        billing.configure(stream("billing", max_attempts=3), service="billing")
+        billing.must(TREE, "apply")
+    assert shop.must(TREE, "apply").stdout == "no difference\n"
+
+
+@with_migration
+def test_an_earlier_apply_changes_no_kind_of_row(release, database_url, tmp_path):
+    if release.schema < 43:
+        pytest.skip("it lacks an option that the chart uses")
+    sinks = {"shop": {"type": "file"}}
+    shop = deploy(release, database_url, tmp_path, sinks)
+    (tmp_path / "billing").mkdir()
+    billing = replace(shop, folder=tmp_path / "billing")
+    beat = {"beat": {"cron": "@yearly", "kind": "shop.beat"}}
+    billing.configure({"billing": {"type": "file"}}, service="billing", routes=[], schedules=beat)
+    billing.must(TREE, "apply", "--setup")
+    before = shop.sql(CONFIGURATION)
+    both = sinks | {"billing": {"type": "file"}}
+    own_route = [{"kind": "shop.*", "sink": "shop"}]
+    for configured_sinks, sections in (
+        (sinks, {"schedules": beat}),
+        (both, {"schedules": beat}),
+        (both, {"schedules": beat, "routes": []}),
+        (both, {"routes": own_route}),
+    ):
+        shop.configure(configured_sinks, **sections)
+        refused = shop.run(release, "apply", "--yes", "--keep-history", "--drain", "1s")
+        assert (refused.returncode, refused.stderr, shop.sql(CONFIGURATION)) == (1, Facts("upgrade"), before)

@@ -1,0 +1,222 @@
+"""An apply changes only its own service, and needs consent for whatever affects another."""
+
+import json
+import os
+import random
+from concurrent.futures import ThreadPoolExecutor
+from itertools import product
+
+import pytest
+
+from relay.admin.routes import RouteRow, new_overlaps
+from tests.harness.facts import Facts
+from tests.integration.services.conftest import CONFIGURATION, JOBS, adoption, schedule, sink
+from tests.servers.base import autocommit, wait_until
+
+
+def test_each_deployment_keeps_what_the_other_has_applied(shared, teams):
+    shop, billing = teams
+    shop.write(sink("jobs", "Send*"), sink("old"), schedule("report")).deploy()
+    billing.write(sink("invoices", "invoice.*"), schedule("dunning")).deploy()
+    assert [team.relay("apply") for team in teams] == ["no difference\n"] * 2
+    shop.write(sink("jobs", "Send*")).deploy("--drain", "1s")
+    assert shared.owners() == {"jobs": shop.service, "invoices": billing.service}
+    assert shared.owners("schedules") == {"dunning": billing.service}
+    shared.publish("invoice.paid", 20)
+    assert shared.pending() == {"invoices": 20}
+
+
+@pytest.mark.parametrize("type_", ["sink", "schedule", "adoption"])
+def test_a_name_of_another_service_is_refused(shared, teams, type_):
+    shop, billing = teams
+    shared.sql(JOBS.format("shop_jobs") + JOBS.format("billing_jobs"))
+    shop.write(sink("jobs"), schedule("jobs"), adoption("jobs", "shop_jobs", "jobs")).deploy()
+    shop.relay("run", "--drain")
+    copied = {"sink": sink("jobs"), "schedule": schedule("jobs"), "adoption": adoption("jobs", "billing_jobs", "own")}
+    billing.write(sink("own"), copied[type_])
+    for options in ([], ["--allow-overlap"], ["--dry-run"]):
+        error = billing.refusal(*options)
+        assert error == Facts(f'{type_} "jobs" belongs to ... relay docs services')
+        assert "--take-ownership" not in error, "that would stop the other service"
+
+
+def test_the_adoption_of_a_named_service_is_its_own_before_any_relay_runs(shared):
+    shop = shared.team("shop").write(sink("a"), adoption("jobs", "one", "a")).deploy()
+    billing = shared.team().write(sink("b"), adoption("jobs", "two", "b"))
+    assert billing.refusal() == Facts('adoption "jobs" ... "shop"')
+    shop.write(sink("a")).deploy()
+    billing.deploy()
+    assert shared.owners("adoption_owners") == {}
+
+
+def test_a_dropped_adoption_stays_with_its_service_until_it_is_forgotten(shared):
+    shared.sql(JOBS.format("jobs"))
+    shop = shared.team("shop").write(sink("a"), adoption("jobs", "jobs", "a")).deploy()
+    other = shared.team().write(sink("b")).deploy()
+    shop.relay("run", "--drain")
+    shop.write(sink("a")).deploy()
+    assert (shop.problems(), other.problems()) == (Facts("relay adopt forget"), "")
+    assert other.relay.run("adopt", "forget", "jobs").stderr == Facts("another service")
+    shop.relay("adopt", "forget", "jobs")
+    assert (shop.deploy().problems(), shared.owners("adoption_owners")) == ("", {})
+
+
+def test_a_catch_all_route_and_another_service_need_consent_in_either_order(shared, teams):
+    shop, billing = teams
+    shop.write(sink("jobs", "*")).deploy()
+    billing.write(sink("invoices", "invoice.*"))
+    assert billing.refusal("--take-ownership") == Facts("invoice.* → invoices ... * → jobs ... --allow-overlap")
+    shop.write(sink("jobs", "Send*")).deploy()
+    billing.deploy()
+    assert shop.write(sink("jobs", "*")).refusal() == Facts("* → jobs ... invoice.* → invoices")
+
+
+def test_only_the_apply_that_creates_an_overlap_needs_consent(shared, teams):
+    shop, billing = teams
+    shop.write(sink("orders", "order.*")).deploy()
+    billing.write(sink("copies", "order.paid")).relay("apply", OUTBOX_RELAY_APPLY_ALLOW_OVERLAP='"true"')
+    billing.write(sink("copies", "order.paid", "invoice.*", max_attempts=3)).deploy()
+    shop.write(sink("orders"), sink("moved", "order.p*")).deploy()
+    shop.write(sink("orders", "order.*")).deploy()
+    shared.publish("order.paid")
+    assert shared.pending() == {"orders": 1, "copies": 1}
+    assert billing.write(sink("copies", "order.*")).refusal() == Facts("--allow-overlap")
+
+
+def test_every_new_copy_needs_consent(shared):
+    """PostgreSQL's own matching is the reference."""
+    generator = random.Random(1)
+    kinds = ["".join(letters) for length in range(1, 5) for letters in product("ab", repeat=length)]
+
+    def routes(sink_name):
+        patterns = ["".join(generator.choices("ab*?", k=generator.randint(1, 3))) for _ in range(2)]
+        shares = [(0, 100), (0, 100), (0, 50), (50, 100)]
+        return [RouteRow(pattern, sink_name, *generator.choice(shares), False) for pattern in patterns]
+
+    def shared_kinds(own, others):
+        pairs = [(a.kind, b.kind) for a in own for b in others if set(range(a.lo, a.hi)) & set(range(b.lo, b.hi))]
+        query = """select k from unnest(%s::text[]) k, unnest(%s::text[], %s::text[]) p (a, b)
+                    where k like relay.like_of(a) and k like relay.like_of(b)"""
+        return set(shared.conn.execute(query, [kinds, [a for a, _ in pairs], [b for _, b in pairs]]))
+
+    for _ in range(500):
+        old, new, others = routes("old"), routes("new"), routes("other")
+        needs_consent = bool(new_overlaps(old, new, dict.fromkeys(others)))
+        if shared_kinds(new, others) - shared_kinds(old, others):
+            assert needs_consent, (old, new, others)
+        if needs_consent:
+            assert shared_kinds(new, others), (new, others)
+
+
+@pytest.mark.parametrize("second", [sink("jobs"), sink("copies", "*")], ids=["name", "overlap"])
+def test_of_two_conflicting_deployments_at_once_one_fails(shared, second):
+    teams = [shared.team("shop").write(sink("jobs", "*")), shared.team("billing").write(second)]
+    waiting = "select from pg_locks where relation = 'relay.sinks'::regclass and not granted having count(*) = 2"
+    with autocommit(shared.url) as blocker, ThreadPoolExecutor(2) as pool:
+        with blocker.transaction():
+            blocker.execute("lock table relay.sinks in share mode")
+            runs = [pool.submit(team.relay.run, "apply", "--yes") for team in teams]
+            wait_until(lambda: shared.sql(waiting), timeout=50, interval=0.01)
+        assert sorted(run.result().returncode for run in runs) == [0, 1]
+    assert len(shared.owners()) == 1
+
+
+def test_a_shared_file_is_split_in_one_step(shared):
+    shared.sql(JOBS.format("jobs"))
+    stays = sink("events", "*")
+    moves = (sink("invoices", "invoice.*", history="7d"), schedule("dunning"), adoption("jobs", "jobs", "invoices"))
+    shop = shared.team().write(stays, *moves).deploy()
+    os.utime(shop.file, (1, 1))
+    shop.relay("run", "--drain")
+    shop.relay("schedules", "pause", "dunning", "--reason", "a test")
+    shared.publish("invoice.paid", 3)
+    billing = shared.team("billing").write(*moves)
+
+    before = shared.sql(CONFIGURATION)
+    assert billing.relay("apply", "--take-ownership", "--dry-run") == Facts('sink invoices ... "billing"')
+    assert shared.sql(CONFIGURATION) == before
+    billing.relay("apply", OUTBOX_RELAY_APPLY_TAKE_OWNERSHIP="true")
+    assert shared.owners() == {"events": None, "invoices": "billing"}
+    assert (shared.owners("schedules"), shared.owners("adoption_owners")) == (
+        {"dunning": "billing"},
+        {"jobs": "billing"},
+    )
+    assert shared.pending() == {"events": 3, "invoices": 3}
+    assert billing.relay.json("status")["schedules"]["dunning"]["paused"] == "a test"
+    assert "service None -> billing" in shared.sql("select filter::text from relay.audit order by id desc")[0][0]
+
+    assert shop.refusal() == Facts('sink "invoices" ... schedule "dunning" ... adoption "jobs"')
+    assert shop.relay.json("apply", "--unless-replaced")["replaced"], "a host with the old file still starts"
+    assert shop.write(stays).relay("apply") == "no difference\n"
+
+    shop.write(stays, *moves).deploy("--take-ownership")
+    assert shared.sql(CONFIGURATION) == before
+
+
+def test_another_deployment_does_not_make_a_file_outdated(shared, teams):
+    shop, billing = teams
+    os.utime(shop.write(sink("jobs", "Send*")).deploy().file, (1, 1))
+    billing.write(sink("invoices")).deploy()
+    shared.sql("set relay.knows_services = on; delete from relay.routes")
+    assert "replaced" not in shop.relay.json("apply", "--unless-replaced")
+
+
+def test_only_an_empty_sinks_section_removes_a_service(shared, teams):
+    shop, billing = teams
+    shop.write(sink("jobs")).deploy()
+    billing.write(sink("invoices", "invoice.*"), schedule("dunning")).deploy()
+    for text in ("", schedule("dunning"), "[sinks]\n" + schedule("dunning")):
+        assert billing.write(text).relay.run("apply", "--yes").stderr == Facts("expected sinks")
+    billing.write("[sinks]\n").deploy()
+    assert (shared.owners(), shared.owners("schedules")) == ({"jobs": shop.service}, {})
+
+
+def test_a_file_without_a_name_that_is_alone_needs_no_new_privilege(shared):
+    shared.sql(JOBS.format("jobs") + "insert into jobs (job_class, args) values ('Note', '[]')")
+    shared.sql("alter table relay.adoption_owners rename to hidden")
+    shop = shared.team().write(sink("jobs"), adoption("jobs", "jobs", "jobs"))
+    assert "service" not in json.dumps(shop.relay.json("apply"))
+    shop.relay("run", "--drain")
+    assert shared.sql("select count(finished_at) from jobs") == [(1,)]
+    assert "check_failed" not in shop.findings()
+    assert shop.write(sink("jobs")).problems().count("\n") == 1, "only the adoption that was dropped"
+
+
+def test_a_file_that_replaces_all_sinks_is_told_of_the_setting(shared):
+    shared.team().write(sink("jobs")).deploy()
+    billing = shared.team().write(sink("invoices"))
+    assert billing.relay.run("apply").stderr == Facts("another service ... service =")
+    assert "service" not in billing.write(sink("invoices"), sink("jobs")).relay.run("apply").stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "variables"),
+    [
+        ('\ufeffservice = " billing "\r\n', {}),
+        ('service = "${TEAM}"\n', {"TEAM": '"billing"'}),
+        ("", {"OUTBOX_RELAY_SERVICE": "'billing'\r"}),
+        ('service = "other"\n', {"OUTBOX_RELAY_SERVICE": "billing"}),
+        ('service = "billing"\n', {"OUTBOX_RELAY_SERVICE": " ", "RELAY_SERVICE": "another program's"}),
+    ],
+)
+def test_the_name_as_people_write_it(shared, text, variables):
+    team = shared.team().write(text, sink("jobs"))
+    team.relay("apply", **variables)
+    assert shared.owners() == {"jobs": "billing"}
+    assert team.relay("config", "show", **variables) == Facts("service ... billing")
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ('service = "Billing Team"\n', "a-z"),
+        ('service = ""\n', "1 to 63"),
+        ("service = 7\n", "a string"),
+        ('service = "${UNSET_TEAM}"\n', "UNSET_TEAM"),
+        ('[log]\nservice = "billing"\n', "top of the file"),
+        ('[sinks.other]\ntype = "memory"\nservice = "billing"\n', "top of the file"),
+    ],
+)
+def test_a_wrong_name_is_not_taken_for_none(shared, text, cause):
+    done = shared.team().write(text, sink("jobs")).relay.run("apply")
+    assert (done.returncode, done.stderr, shared.owners()) == (2, Facts(f"service ... {cause}"), {})

@@ -1,0 +1,121 @@
+"""A check concerns its own service, and what belongs to nobody."""
+
+import json
+from urllib.parse import urlsplit
+
+from tests.harness.facts import Facts
+from tests.integration.services.conftest import ADD_JOBS, JOBS, ROLLOUT_IS_OVER, adoption, schedule, sink
+from tests.servers.base import wait_until
+
+
+def test_the_problems_of_one_service_fail_only_its_check(shared, teams):
+    shop, billing = teams
+    shared.sql(JOBS.format("jobs"))
+    shop.write(sink("jobs", "Send*"), schedule("report"), adoption("jobs", "jobs", "jobs")).deploy()
+    billing.write(sink("invoices", "invoice.*")).deploy()
+    shop.relay("run", "--drain")
+    shop.relay("hold", "--sink", "jobs", "--kind", "Never", "--reason", "a test")
+    shared.publish("SendMail")
+    shared.sql(ADD_JOBS.format("jobs", 1, 1))
+    shared.sql("""
+        insert into relay.dead (id, sink, shard, kind, payload, headers, message_id, attempts, error, created_at)
+        values (0, 'jobs', 0, 'SendMail', '[]', '{}', gen_random_uuid(), 1, 'failed', now());
+        update relay.schedules set error = 'failed';
+        update relay.holds set since = now() - interval '2 days'""")
+    problems = shop.problems()
+    for fact in ("no relay runs ... due", "dead messages", 'schedule "report"', "[adopt.jobs]", "hold"):
+        assert problems == Facts(fact)
+    assert billing.problems() == ""
+    assert [finding["what"] for finding in billing.findings().values() if "jobs" in finding["what"]] == []
+    assert billing.problems("--sink", "jobs") == Facts("dead messages"), "it was asked for by name"
+    assert shared.team().problems() == Facts("dead messages"), "without a file, everything is checked"
+
+    with billing.running():
+        assert (shop.problems(), billing.problems()) == (Facts("no relay runs ... due"), "")
+        assert "two_configurations" not in shop.findings()
+        shared.publish("unknown")
+        assert [team.problems() for team in teams] == [Facts("no route matches")] * 2
+
+
+def test_a_service_without_relays_and_messages_passes_beside_a_running_one(shared, teams):
+    shop, billing = teams
+    shared.sql(JOBS.format("jobs"))
+    shop.write(sink("jobs"), adoption("jobs", "jobs", "jobs")).deploy().relay("run", "--drain")
+    with billing.write(sink("invoices")).deploy().running():
+        assert shop.problems() == ""
+
+
+def test_drift_fails_only_the_check_of_its_service(shared, teams):
+    shop, billing = teams
+    shop.write(sink("jobs", "Send*")).deploy()
+    billing.write(sink("invoices")).deploy()
+    with shop.write(sink("jobs", "Send*", "Export*")).running():
+        shop_elsewhere = shared.team(shop.service).write(sink("jobs", "Send*"))
+        billing.write(sink("invoices", "invoice.*")).deploy()
+        assert (shop_elsewhere.problems(), billing.problems()) == (Facts("Export* → jobs is missing"), "")
+        assert "configuration_differs" not in billing.findings()
+
+
+def test_another_service_neither_prolongs_a_rollout_nor_completes_it(shared, teams):
+    shop, billing = teams
+    shop.write(sink("jobs", "Send*")).deploy()
+    shared.team(shop.service).write(sink("jobs", "Mail*")).deploy()
+    assert shop.problems() == ""
+    shared.sql(ROLLOUT_IS_OVER)
+    with billing.write(sink("invoices")).deploy().running():
+        assert shop.problems() == Facts("A later apply")
+
+
+def test_the_former_owner_has_the_time_of_a_rollout_to_drop_a_sink(shared):
+    shop = shared.team().write(sink("jobs"), sink("invoices")).deploy()
+    shared.team("billing").write(sink("invoices")).deploy("--take-ownership")
+    assert shop.problems() == ""
+    shared.sql(ROLLOUT_IS_OVER)
+    assert shop.problems() == Facts('sink "invoices" belongs to ... "billing"')
+    assert shop.findings()["two_configurations"]["what"] == Facts('"invoices" ... "billing"')
+
+
+def test_files_without_names_that_replace_each_other_are_told_of_the_setting(shared):
+    shared.sql(JOBS.format("jobs"))
+    shop = shared.team().write(sink("jobs", "Send*"), adoption("jobs", "jobs", "jobs")).deploy()
+    billing = shared.team().write(sink("invoices", "invoice.*")).deploy()
+    with billing.running():
+        assert "sink jobs is missing" not in shop.problems(), "it may be a rollout"
+        shared.sql(ROLLOUT_IS_OVER)
+        billing.write(sink("invoices", "invoice.*", max_attempts=3)).deploy()
+        assert shop.problems() == Facts("sink jobs is missing ... service =")
+        with shop.running():
+            wait_until(lambda: billing.problems() == Facts('bridge "jobs" ... service = ... relay apply'), timeout=60)
+            assert billing.problems() == Facts("sink jobs is missing ... service =")
+            ((reason,),) = shared.sql("select waits from relay.serving where sink = 'jobs'")
+            assert reason == Facts("service = ... relay apply")
+
+
+def test_the_status_names_its_database_and_each_sinks_service(shared):
+    address = urlsplit(shared.url)
+    name = address.path.removeprefix("/")
+    shop = shared.team().write(sink("jobs")).deploy()
+    assert shop.relay("status") == Facts(f"database {name} ... {address.hostname}:{address.port}")
+    assert "service" not in shop.relay("status") + shop.relay("status", "--json")
+    with shared.team("billing").write(sink("invoices")).deploy().running():
+        document = shop.relay.json("status")
+    assert document["database"] == {"name": name, "host": address.hostname, "port": address.port}
+    assert {name: one.get("service") for name, one in document["sinks"].items()} == {
+        "jobs": None,
+        "invoices": "billing",
+    }
+    assert [relay["service"] for relay in document["relays"]] == ["billing"]
+    assert shop.relay("status") == Facts("service billing: invoices")
+
+
+def test_the_doctor_reports_a_tenants_table_without_a_bridge(shared):
+    for schema in ("one", "two", '"Three"', "theirs"):
+        shared.sql(f"create schema {schema}; {JOBS.format(f'{schema}.jobs')}")
+    shared.sql('create schema unlike; create table unlike.jobs (id bigint); alter table "Three".jobs add note text')
+    shared.sql("create temporary table jobs (like one.jobs);" + ADD_JOBS.format("theirs.jobs", 1, 1))
+    shared.team("other").write(sink("b"), adoption("b", "theirs.jobs", "b")).deploy().relay("run", "--drain")
+    bridges = [adoption(schema, f"{schema}.jobs", "a") for schema in ("one", "two")]
+    shop = shared.team().write(sink("a"), *bridges).deploy()
+    assert shop.findings()["table_not_bridged"]["what"].rpartition(": ")[2] == "Three.jobs"
+    assert json.dumps(shop.relay.run("doctor", "--json").stdout).count("Three.jobs") == 2, "once, and in its command"
+    assert "table_not_bridged" not in shop.write(sink("a"), *bridges, adoption("c", "Three.jobs", "a")).findings()
