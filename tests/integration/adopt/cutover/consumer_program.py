@@ -42,7 +42,9 @@ def celery(records=True, prefix="", backend=None, database=None):
     @app.task(name="Long")
     def long(number):
         notes.rpush("began", number)
-        notes.blpop("go")
+        # One long wait would exceed the client's default socket timeout, and fail the job.
+        while not notes.blpop("go", 1):
+            pass
 
     @app.task(name="Failing")
     def failing(number):
