@@ -50,9 +50,9 @@ class Scope:
         return name is None or OwnedName("adoption", name) not in self.foreign_names
 
     def concerns(self, problem: str) -> bool:
-        """Return False for a problem whose text mentions names, and only those of other services."""
-        names = {_mentioned_name(match) for match in _MENTION.finditer(problem)}
-        return not names or not names <= self.foreign_names
+        """Return False if the problem's subject, which is the first name in its text, is another service's."""
+        match = _MENTION.search(problem)
+        return match is None or _mentioned_name(match) not in self.foreign_names
 
 
 def _mentioned_name(match: re.Match[str]) -> OwnedName:

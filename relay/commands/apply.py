@@ -114,7 +114,7 @@ def apply(
         _check_not_replaced(database, settings, changes, unless_replaced=unless_replaced)
         if changes:
             check_consent(database.query, changes, consent)
-        _warn_of_other_services(changes, settings)
+        _warn_of_other_services(changes)
         if not drop_cutover:
             apply_admin.check_keeps_cutovers(database.query, settings)
         _check_expressions(database, settings)
@@ -196,7 +196,7 @@ def _check_not_replaced(database: Database, settings: Settings, changes: Differe
         print_notice(f"Warning: {error}, so this is a rollback. In startup scripts, use --unless-replaced")
 
 
-def _warn_of_other_services(changes: Difference, settings: Settings) -> None:
+def _warn_of_other_services(changes: Difference) -> None:
     from relay.admin.consent import describe_overlap
     from relay.admin.ownership import SEE_SERVICES, describe_owners
 
@@ -204,12 +204,11 @@ def _warn_of_other_services(changes: Difference, settings: Settings) -> None:
         print_notice(f"Warning: this file takes over from another service: {describe_owners(changes.transfers)}")
     for overlap in changes.overlaps:
         print_notice(f"Warning: {describe_overlap(overlap)}, so both sinks get a copy")
-    new_sinks = {new.name for old, new in changes.sinks if new and not old}
-    removes_sinks = any(not new for _, new in changes.sinks)
-    if removes_sinks and new_sinks and new_sinks == settings.sinks.keys() and not settings.service:
+    removed_sinks = [old.name for old, new in changes.sinks if old and not new]
+    if removed_sinks and not changes.service:
         print_notice(
-            "Warning: this file replaces all sinks. If those belong to another service, add a line such as "
-            f'service = "billing" to the top of this file, and {SEE_SERVICES}'
+            f"Warning: this file lacks the sinks {', '.join(removed_sinks)}. If they belong to another service, give "
+            f'each file its own service = "NAME" before you apply it, and {SEE_SERVICES}'
         )
 
 

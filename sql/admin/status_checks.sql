@@ -232,7 +232,7 @@ select format('replay %s has not moved since %s UTC, and keeps all history of si
 select format('sink "%s": no relay serves it%s', s.name,
               coalesce(': ' || (select string_agg(distinct format('%s: %s', v.host, v.waits), '; ')
                                   from relay.serving v where v.sink = s.name),
-                       '; add it to the configuration of a relay, or remove it by relay apply'))
+                       '; add it to the configuration of a relay, or, unless it is another service''s, remove it by relay apply'))
   from relay.sinks s
  where s.paused_at is null
    and exists (select from relay.live_relays r where {admin/services/of_relay} is not distinct from s.service)

@@ -235,7 +235,10 @@ class Mover:
         return Round(Outcome.BLOCKED, self._pauses.after_blocked())
 
     def _conflict_round(self, sink: str) -> Round:
-        problem = f'rows stay in their table while another relay sends sink "{sink}" to another destination'
+        problem = (
+            f'rows stay in their table while another relay sends sink "{sink}" to another destination, or another '
+            "service owns it"
+        )
         # This is no error during a rolling update, and the supervisor has logged a warning.
         return Round(Outcome.BLOCKED, self._pauses.after_blocked(), problem, is_expected=True)
 

@@ -182,11 +182,11 @@ def test_a_file_without_a_name_that_is_alone_needs_no_new_privilege(shared):
     assert shop.write(sink("jobs")).problems().count("\n") == 1, "only the adoption that was dropped"
 
 
-def test_a_file_that_replaces_all_sinks_is_told_of_the_setting(shared):
-    shared.team().write(sink("jobs")).deploy()
+def test_a_file_without_a_name_that_removes_a_sink_is_told_of_the_setting(shared):
+    shared.team().write(sink("jobs"), sink("invoices")).deploy()
     billing = shared.team().write(sink("invoices"))
-    assert billing.relay.run("apply").stderr == Facts("another service ... service =")
-    assert "service" not in billing.write(sink("invoices"), sink("jobs")).relay.run("apply").stderr
+    assert billing.relay.run("apply").stderr == Facts("jobs ... another service ... service =")
+    assert "service" not in billing.write(sink("invoices"), sink("jobs"), sink("more")).relay.run("apply").stderr
 
 
 @pytest.mark.parametrize(

@@ -99,11 +99,12 @@ def test_a_relay_with_a_copied_sink_takes_no_message_even_while_the_owner_is_dow
 
 def test_a_routed_table_keeps_the_rows_for_a_copied_sink(shared):
     shared.sql(JOBS.format("theirs") + ADD_JOBS.format("theirs", 1, 5))
-    shared.team("shop").write(sink("jobs", "Note")).deploy()
+    shop = shared.team("shop").write(sink("jobs", "Note")).deploy()
     routed = adoption("theirs", "theirs", "own").replace('sink = "own"\n', "")
     billing = shared.team("billing").write(sink("own")).deploy().write(sink("own"), sink("jobs", "Note"), routed)
     with billing.running():
         wait_until(lambda: shared.sql("select from relay.relays where adoptions #>> '{theirs,waits}' ~ 'jobs'"))
+        assert (shop.problems(), billing.problems()) == ("", Facts('"theirs" moves no jobs'))
     assert shared.pending() == {}
 
 
