@@ -44,6 +44,8 @@ MIGRATED = max(schema for schema in COMMITS if schema < migrations()[-1].version
 """The latest that an upgrade has to migrate."""
 LOCKED = max(schema for schema in COMMITS if schema < LAST_LOCKING)
 """The latest whose upgrade has to lock all the tables that relays write."""
+BEFORE_LOCK_ORDER = 46
+"""The latest whose claims could lock the outbox before relay.claims."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
 EXTRAS |= {schema: f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq" for schema in COMMITS if schema >= 25}
 

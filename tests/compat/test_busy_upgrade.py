@@ -8,7 +8,7 @@ import pytest
 from relay.database.connection import Database
 from relay.database.migrations import Migration, migrations, newest_version, script
 from tests.compat.deployment import Deployment
-from tests.compat.releases import LOCKED, TREE, install
+from tests.compat.releases import BEFORE_LOCK_ORDER, LOCKED, TREE, install
 from tests.servers.base import autocommit, wait_until
 from tests.servers.proxy import FaultProxy
 
@@ -34,7 +34,6 @@ SLOW_TRANSFERS = """
 create trigger slow_transfer after insert on relay.outbox for each statement execute function public.slow()
 """
 ADOPTION = {"library": "table", "table": "jobs", "sink": "bridged", "kind": "kind", "batch_messages": 20}
-BEFORE_LOCK_ORDER = 46
 
 
 @pytest.fixture

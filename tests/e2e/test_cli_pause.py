@@ -32,7 +32,7 @@ def test_a_reason_of_several_lines_breaks_no_table(relay: Command, relay_databas
         printed = relay("status")
         assert "a b \\x1b[31mred (" in printed
         assert "open: no answer \\x1b[0m\n" in printed
-        assert len(printed.splitlines()) == 5
+        assert len(printed.splitlines()) == 6
         checked = relay.run("status", "--check")
         assert checked.returncode == 3
         assert "\x1b" not in checked.stderr + checked.stdout

@@ -39,7 +39,9 @@ ALIVE = "-1 hour"
 
 
 def test_nothing_waits(relay: Command) -> None:
-    assert relay.json("status") == {"sinks": {"emails": QUIET, "orders": QUIET}, "unrouted": 0, "relays": []}
+    document = relay.json("status")
+    assert document.pop("database").keys() == {"name", "host", "port"}
+    assert document == {"sinks": {"emails": QUIET, "orders": QUIET}, "unrouted": 0, "relays": []}
     assert relay.json("status", "--check")["unrouted"] == 0
 
 

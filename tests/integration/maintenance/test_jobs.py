@@ -29,7 +29,7 @@ from relay.process.drain import Drain, is_drained
 from relay.process.maintenance import Maintenance
 from relay.process.registration import Registrar, SinkRegistration, other_relays
 from relay.process.sleep import WatchMode
-from relay.process.supervisor import Supervisor
+from relay.process.supervisor import KnownSink, Supervisor
 from relay.process.watches import Watches
 from relay.process.worker import new_queue
 from relay.runtime.shutdown import Shutdown
@@ -44,7 +44,7 @@ class Looking(Supervisor):
     def __init__(self) -> None:
         self.waits: str | None = None
         self.looks = 0
-        self._known_shards = {"main": 0, "elsewhere": 0}
+        self._stored_sinks = dict.fromkeys(("main", "elsewhere"), KnownSink(0, None))
 
     def registrations(self) -> dict[str, SinkRegistration]:
         return {"main": SinkRegistration("there", self.waits)}
