@@ -120,7 +120,9 @@ def _print_changes(changes: Difference) -> None:
 
 
 def _sign(old: object, new: object) -> str:
-    return "~" if old and new else "+" if new else "-"
+    if old and new:
+        return "~"
+    return "+" if new else "-"
 
 
 def _json_fields(row: Any) -> dict[str, Any]:

@@ -49,6 +49,13 @@ def test_the_adoption_of_a_named_service_is_its_own_before_any_relay_runs(shared
     assert shared.owners("adoption_owners") == {}
 
 
+def test_a_running_relay_keeps_the_name_of_a_cutover_that_has_not_started(shared):
+    shared.sql(JOBS.format("ours"))
+    with shared.team().write(sink("a"), adoption("jobs", "ours", "a", is_bridge=False)).deploy().running():
+        billing = shared.team("billing").write(sink("b"), adoption("jobs", "theirs", "b"))
+        assert billing.refusal() == Facts('adoption "jobs" belongs to')
+
+
 def test_a_dropped_adoption_stays_with_its_service_until_it_is_forgotten(shared):
     shared.sql(JOBS.format("jobs"))
     shop = shared.team("shop").write(sink("a"), adoption("jobs", "jobs", "a")).deploy()

@@ -182,6 +182,12 @@ def test_a_relays_setup_adds_no_overlap(shared):
     assert shared.owners() == {"jobs": "shop", "audit": "audit"}
 
 
+def test_a_relays_setup_takes_no_adoption_and_still_adds_its_own_sink(shared):
+    shared.team("shop").write(sink("a"), adoption("jobs", "ours", "a")).deploy()
+    shared.team("billing").write(sink("b"), adoption("jobs", "theirs", "b")).relay.run("run", "--setup", "--drain")
+    assert (shared.owners(), shared.owners("adoption_owners")) == ({"a": "shop", "b": "billing"}, {"jobs": "shop"})
+
+
 def test_a_named_service_can_seed_a_sink_and_change_its_shards(shared):
     source = sink("orders", "order.*", history="1d", order="key")
     shop = shared.team("shop").write(source, sink("copy")).deploy()

@@ -7,7 +7,7 @@ import pytest
 
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
-from tests.integration.services.conftest import ADD_JOBS, JOBS, sink
+from tests.integration.services.conftest import ADD_JOBS, JOBS, adoption, sink
 
 
 @pytest.fixture
@@ -65,6 +65,19 @@ def test_a_script_passes_the_name_and_gets_free_names(shared, init):
         agree(dialogue)
     assert shared.owners() == {"invoices": "shop", "invoices-2": "billing", "jobs": "billing"}
     assert billing.relay("apply") == "no difference\n"
+
+
+def test_a_new_bridge_avoids_the_name_of_an_adoption_that_has_never_run(shared, init):
+    shared.team("shop").write(sink("a"), adoption("jobs", "elsewhere", "a")).deploy()
+    shared.team().relay(*init("jobs", "--service", "billing", "--yes"))
+    assert shared.owners("adoption_owners") == {"jobs": "shop", "jobs-2": "billing"}
+
+
+def test_a_relay_of_an_older_release_is_reported_before_the_file_is_written(shared, init):
+    shared.sql("insert into relay.relays (worker, host, version, schema_version) values ('w', 'web-1', '1.19.1', 47)")
+    billing = shared.team()
+    done = billing.relay.run(*init("jobs", "--service", "billing", "--yes"))
+    assert (done.returncode, done.stderr, billing.file.exists()) == (1, Facts("1.19.1 ... web-1 ... upgrade"), False)
 
 
 def test_a_second_migration_into_an_existing_sink_belongs_to_the_service(shared, init, redis_url):
