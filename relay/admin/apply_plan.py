@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from itertools import product
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from relay.admin.ownership import AdoptionRow, OwnedName, Owners, Query
+from relay.admin.ownership import AdoptionRow, OwnedName, Owners, Query, read_adoptions
 from relay.admin.routes import Overlap, RouteRow, new_overlaps
 from relay.admin.schedules import ScheduleRow
 from relay.basics.statements import statement
@@ -229,7 +229,7 @@ def _adoption_changes(query: Query, settings: Settings) -> list[RowChange[Adopti
     """
     service = settings.service
     configured_names = settings.sources.at("adopt") or ()
-    known_adoptions = {name: (owner, is_used) for name, owner, is_used in query(statement("admin/services/adoptions"))}
+    known_adoptions = {name: (owner, is_used) for name, owner, is_used in read_adoptions(query, service)}
     changes: list[RowChange[AdoptionRow]] = []
     for name, (owner, is_used) in sorted(known_adoptions.items()):
         if name in configured_names and owner != service:

@@ -45,13 +45,22 @@ class AdoptionRow(NamedTuple):
 def read_owners(query: Query, service: str | None) -> Owners:
     """Return the service of each name. Empty if neither the database nor the caller's `service` is a named one."""
     sinks = list(query(statement("admin/services/sinks")))
-    # A role with manual grants may not be allowed to read the owners of adoptions, and needs them only from now on.
     if not (service or any(owner for _, owner in sinks)):
         return {}
     owners = {OwnedName("sink", name): owner for name, owner in sinks}
     owners |= {OwnedName("schedule", name): owner for name, owner in query(statement("admin/services/schedules"))}
-    owners |= {OwnedName("adoption", name): owner for name, owner, _ in query(statement("admin/services/adoptions"))}
+    owners |= {OwnedName("adoption", name): owner for name, owner, _ in read_adoptions(query, service)}
     return owners
+
+
+def read_adoptions(query: Query, service: str | None) -> list[tuple[Any, ...]]:
+    """Return each adoption's name and service, and whether a cut-over or a watched table uses the name.
+
+    A role with manual grants may not be allowed to read them. Unless the caller's `service` is a named one, there are
+    then none, because another team's choice of a name must not stop this team's relays.
+    """
+    ((may_read,),) = query(statement("admin/services/may_read_adoptions"))
+    return list(query(statement("admin/services/adoptions"))) if service or may_read else []
 
 
 def describe_service(service: str | None) -> str:

@@ -26,6 +26,11 @@ with used as (
 select known.name, o.service, known.name in (select name from used)
   from known left join relay.adoption_owners o using (name)
 
+-- name: may_read_adoptions
+-- Whether this role may run `adoptions`.
+select bool_and(has_table_privilege('relay.' || name, 'select'))
+  from unnest('{adoption_owners,cutovers,source_tables,relays}'::text[]) as name
+
 -- name: claim_adoption
 -- Returns the adoption's owner, which is `service` unless another service was first.
 insert into relay.adoption_owners as o (name, service) values (%(name)s, %(service)s)

@@ -7,10 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import product
 
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 from relay.admin.routes import RouteRow, new_overlaps
+from tests.harness.command import Command
 from tests.harness.facts import Facts
-from tests.integration.services.conftest import CONFIGURATION, JOBS, adoption, schedule, sink
+from tests.harness.temporary_roles import role
+from tests.integration.services.conftest import ADD_JOBS, CONFIGURATION, JOBS, adoption, schedule, sink
 from tests.servers.base import autocommit, wait_until
 
 
@@ -187,6 +190,25 @@ def test_a_file_without_a_name_that_is_alone_needs_no_new_privilege(shared):
     assert shared.sql("select count(finished_at) from jobs") == [(1,)]
     assert "check_failed" not in shop.findings()
     assert shop.write(sink("jobs")).problems().count("\n") == 1, "only the adoption that was dropped"
+
+
+def test_manual_grants_keep_working_after_another_team_has_named_its_service(shared):
+    shared.sql(JOBS.format("jobs") + ADD_JOBS.format("jobs", 1, 5))
+    shop = shared.team().write(sink("jobs"), adoption("jobs", "jobs", "jobs")).deploy()
+    shared.team("billing").write(sink("invoices")).deploy()
+    with role(shared.url, "shop_") as url:
+        name = conninfo_to_dict(url)["user"]
+        shared.sql(f"""
+            grant usage on schema relay to {name};
+            grant all on all tables in schema relay, public to {name};
+            grant all on all sequences in schema relay to {name};
+            grant execute on all functions in schema relay to {name};
+            revoke all on relay.adoption_owners from {name}""")
+        shop.relay = Command(url, shop.file.parent)
+        shop.relay("run", "--drain")
+        assert shared.sql("select count(finished_at) from jobs") == [(5,)]
+        assert (shop.relay("apply"), shop.problems()) == ("no difference\n", "")
+        assert shop.write(sink("jobs"), sink("invoices")).refusal() == Facts('sink "invoices" belongs to')
 
 
 def test_a_file_without_a_name_that_removes_a_sink_is_told_of_the_setting(shared):
