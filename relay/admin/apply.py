@@ -17,8 +17,8 @@ from psycopg import Connection
 
 from relay.admin import audit, schedules
 from relay.admin.apply_plan import Difference, difference
-from relay.admin.consent import NO_CONSENT, Consent, check_consent
-from relay.admin.ownership import read_owners
+from relay.admin.consent import NO_CONSENT, Consent, Query, check_consent
+from relay.admin.scope import Scope
 from relay.basics.statements import statement
 from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
@@ -39,8 +39,6 @@ ISOLATE_TIMEOUT_S = 5.0
 
 Relays route the blocked ones later.
 """
-
-Query = Callable[[LiteralString, dict[str, Any]], list[tuple[Any, ...]]]
 
 
 class HistoryLoss(NamedTuple):
@@ -124,14 +122,11 @@ def check_not_replaced(query: Query, settings: Settings, changes: Difference) ->
         raise FileReplaced("a later relay apply has replaced this configuration (see relay audit)")
 
 
-def check_keeps_cutovers(query: Query, settings: Settings) -> None:
+def check_keeps_cutovers(database: Database, settings: Settings) -> None:
     """Raise `ActionRequired` if the configuration lacks a cut-over of its service whose jobs only relays take."""
-    owners = read_owners(lambda sql: query(sql, {}), settings.service)
-    foreign_names = [
-        name for (type_, name), owner in owners.items() if type_ == "adoption" and owner != settings.service
-    ]
+    foreign_names = Scope.of_service(database, settings.service).foreign_adoptions
     params = {"configured": [*(settings.sources.at("adopt") or ()), *foreign_names]}
-    for (name,) in query(statement("admin/apply/dropped_cutovers"), params):
+    for (name,) in database.query(statement("admin/apply/dropped_cutovers"), params):
         raise ActionRequired(
             f'the cut-over "{name}" is at 100%, but this configuration has no [adopt.{name}]. If your existing workers '
             f"are stopped, nobody would run its jobs. First run relay cutover rollback {name} with the previous "

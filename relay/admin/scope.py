@@ -11,7 +11,7 @@ from relay.admin.ownership import OwnedName, read_owners
 from relay.config.settings import BaseSettings
 from relay.database.connection import Database
 
-_MENTION: Final = re.compile(r"""\b(sink|schedule|adoption|bridge|cut-over) "([^"]+)"|\[adopt\.([\w-]+)\]""")
+_MENTION: Final = re.compile(r'\b(sink|schedule|adoption|bridge|cut-over) "([^"]+)"')
 """Matches the ways in which the checks refer to a sink, a schedule or an adoption."""
 
 
@@ -30,11 +30,12 @@ class Scope:
     @classmethod
     def of(cls, database: Database, settings: BaseSettings) -> Self:
         """Return the scope of a configuration. One that has only the database's URL checks all services."""
-        if not (settings.service or settings.shards):
-            return cls()
-        owners = read_owners(database.query, settings.service)
-        foreign_names = frozenset(name for name, owner in owners.items() if owner != settings.service)
-        return cls(settings.service, foreign_names, is_whole=False)
+        return cls.of_service(database, settings.service) if settings.service or settings.shards else cls()
+
+    @classmethod
+    def of_service(cls, database: Database, service: str | None) -> Self:
+        owners = read_owners(database.query, service)
+        return cls(service, frozenset(name for name, owner in owners.items() if owner != service), is_whole=False)
 
     @property
     def foreign_adoptions(self) -> list[str]:
@@ -60,7 +61,7 @@ def _mentioned_name(match: re.Match[str]) -> OwnedName:
         return OwnedName("sink", match[2])
     if match[1] == "schedule":
         return OwnedName("schedule", match[2])
-    return OwnedName("adoption", match[2] or match[3])
+    return OwnedName("adoption", match[2])
 
 
 def concerns_sinks(problem: str, sinks: Sequence[str]) -> bool:

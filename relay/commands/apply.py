@@ -116,7 +116,7 @@ def apply(
             check_consent(database.query, changes, consent)
         _warn_of_other_services(changes)
         if not drop_cutover:
-            apply_admin.check_keeps_cutovers(database.query, settings)
+            apply_admin.check_keeps_cutovers(database, settings)
         _check_expressions(database, settings)
         if settings.adopt and (dry_run or not setup):
             warn_of_missing_steps(options, database)

@@ -47,14 +47,9 @@ def problems_of(
     if any(sink.known for sink in snapshot.sinks):
         problems += drift_problems(database, settings, sinks, scope)
     own_tables = [table for table in tables if scope.has_adoption(table.adoption)]
-    unexplained_tables = [table for table in own_tables if not _is_explained(table, problems)]
+    unexplained_tables = [table for table in own_tables if not table.is_explained_by(problems)]
     problems += filter(None, (table.fault(max_age) for table in unexplained_tables))
     measured_sinks = [name for name, stats in own_lags.items() if stats.lag is not None]
     problems += shared_group_problems(database, settings, measured_sinks)
     problems += lag_problems(own_snapshot, own_lags, max_age=max_age)
     return [*own_snapshot.problems(max_age=max_age, max_dead=max_dead), *problems]
-
-
-def _is_explained(table: SourceTable, problems: Sequence[str]) -> bool:
-    """Return whether another check has given the cause of the table's problem already."""
-    return bool(table.problem) and any(str(table.problem) in line for line in problems)

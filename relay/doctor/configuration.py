@@ -129,9 +129,8 @@ def source_tables(
     for table in current_source_tables(database, settings, thorough=True, max_age=LATE_S):
         if not scope.has_adoption(table.adoption):
             continue
-        if (fault := table.fault(LATE_S)) and not (
-            table.problem and any(table.problem in finding.what for finding in earlier_findings)
-        ):
+        fault = table.fault(LATE_S)
+        if fault and not table.is_explained_by(finding.what for finding in earlier_findings):
             yield KINDS["source_table_stopped" if table.problem or table.abandoned else "source_table_late"].found(
                 fault, "relay status"
             )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Self
 
 from pydantic import BaseModel
@@ -131,6 +131,10 @@ class SourceTable(BaseModel):
     @property
     def title(self) -> str:
         return f"table {self.name} ({self.fed_by})"
+
+    def is_explained_by(self, problems: Iterable[str]) -> bool:
+        """Return whether the text of another check's problem has the cause of this table's."""
+        return any(self.problem in text for text in problems) if self.problem else False
 
     @property
     def reasons(self) -> str:

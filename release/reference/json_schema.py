@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 
-from release.reference._docstrings import PAGE
+from release.reference._docstrings import PAGE, definition
 from release.reference._keys import (
     SECTIONS,
     VARIANTS,
@@ -22,12 +22,11 @@ from release.reference._keys import (
     summary,
 )
 
-SERVICE_DESCRIPTION = "The owner of the file's sinks, routes, schedules and adoptions. See docs/operations/services.md."
-
 
 def files() -> dict[str, str]:
     definitions: Schema = {}
-    service = {"description": _hint(SERVICE_DESCRIPTION), "type": "string"}
+    service_docstring = definition("relay.config.settings.BaseSettings.service").docstring.value
+    service = {"description": _hint(service_docstring), "type": "string"}
     sections = {name: _value(form_of(section), definitions) for name, section in SECTIONS.items()}
     schema = {
         "$schema": "http://json-schema.org/draft-07/schema#",

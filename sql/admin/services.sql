@@ -47,6 +47,7 @@ delete from relay.adoption_owners where name = any(%(name)s)
 
 -- name: old_relays
 -- The versions and hosts of the running relays that do not know about services. No row if the database has a named service already.
+-- `relay init` asks before it migrates, so to_jsonb reads a column that may not exist yet.
 select distinct format('%%s on %%s', coalesce(r.version, 'an early release'), coalesce(r.host, r.worker))
   from relay.live_relays r
  where coalesce(r.schema_version, 0) < %(first_version)s
