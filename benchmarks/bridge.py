@@ -16,11 +16,11 @@ import psycopg
 from confluent_kafka import Consumer, TopicPartition
 
 from benchmarks.dead_rows import PAGES, SETTLE_S, STEP, steadily
-from benchmarks.deployed import deployed, server, sql
+from benchmarks.deployed import deployed, release_name, server, sql
 from benchmarks.report import Report, arguments
 from benchmarks.stage import PAYLOAD_BYTES
 from relay.adopt.bridge.new_sink import KAFKA_COMPRESSION
-from tests.compat.releases import COMMITS, TREE, install
+from tests.compat.releases import RELEASES, TREE, install
 from tests.integration.adopt import procrastinate
 from tests.servers import kafka
 from tests.servers.base import autocommit, wait_until
@@ -89,7 +89,7 @@ def main():
     parser.add_argument("--only", default="", help="a pattern for the names of figures")
     parser.add_argument("--rows", type=int, default=60_000, help="rows of each backlog (default: 60,000)")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--release", type=int, choices=COMMITS, help="measure the release with this schema version")
+    parser.add_argument("--release", type=release_name, choices=RELEASES, help="measure this release")
     parser.add_argument("--postgres", type=int, default=15, help="major version of PostgreSQL (default: 15)")
     options = parser.parse_args()
     report = Report("bridge", check=options.check)

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.stage import SERVER
-from tests.compat.releases import COMMITS, TREE
+from tests.compat.releases import PREVIOUS, RELEASES, TREE
 from tests.crash.brokers import section
 from tests.servers.base import autocommit, run_server
 from tests.servers.packages import run_quietly
@@ -17,8 +17,12 @@ ROOT = Path(__file__).parents[1]
 
 
 def add_release_option(parser):
-    text = "the schema version of the release to compare with (default: the last release)"
-    parser.add_argument("--release", type=int, choices=COMMITS, default=max(COMMITS), help=text)
+    text = "the release to compare with, by its schema version or as in 1.19.1 (default: the last release)"
+    parser.add_argument("--release", type=release_name, choices=RELEASES, default=PREVIOUS, help=text)
+
+
+def release_name(text):
+    return int(text) if text.isdigit() else text
 
 
 @contextmanager

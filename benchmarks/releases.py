@@ -1,4 +1,4 @@
-"""The working tree beside the last release: the latency at steady rates, and backlogs. `--cloud` uses that profile."""
+"""The working tree beside the last release: latency, backlogs and the cost of a write. `--cloud` uses that profile."""
 
 import re
 import secrets
@@ -9,9 +9,12 @@ from contextlib import ExitStack
 
 import psycopg
 
+from benchmarks.application import burst
 from benchmarks.deployed import add_release_option, deployed, server, sql
 from benchmarks.report import Report, arguments
-from tests.compat.releases import TREE, install
+from benchmarks.stage import cpu_of
+from tests.compat.releases import TREE, install, title
+from tests.harness.pgbench import ORDERS, message
 from tests.servers import kafka
 from tests.servers.base import wait_until
 from tests.servers.fast_receiver import run_fast_receiver
@@ -22,6 +25,7 @@ from tests.servers.sqs_stub import run_stub
 INSERT = "insert into relay.outbox (kind, key, payload) select %s, n::text, %s from generate_series(%s::integer, %s) n"
 BACKLOG_BYTES = 60_000_000
 STEADY_S = 4
+WRITES = 10_000
 WHOLE_BATCHES = ("redis", "kafka")
 
 
@@ -63,11 +67,13 @@ def main():
             ]
             ratios = sorted(pair[ours] / pair[last] for pair in pairs)
             report.add(f"{profile.name}, {name}", statistics.median(pair[ours] for pair in pairs), unit)
-            versus = f"schema {asked.release}; {ratios[0]:.2f} to {ratios[-1]:.2f}"
+            versus = f"{title(asked.release)}; {ratios[0]:.2f} to {ratios[-1]:.2f}"
             report.add(f"{profile.name}, {name}, ratio", statistics.median(ratios), "times", versus=versus, **bar)
 
         compare("p50 at 10 a second", "ms", latency, redis, 10, at_most=1.25)
         compare("p50 at 200 a second", "ms", latency, redis, 200)
+        compare("a writer's server CPU", "µs a message", write_cpu_us, at_most=1.1)
+        compare("commits of 32 writers", "a second", commits, at_least=0.9)
         for sink in sinks:
             compare(
                 f"backlog to {sink}",
@@ -99,6 +105,22 @@ def latency(url, payload, redis, rate):
             conn.execute(INSERT, ["redis", payload, number, number])
         reader.result()
     return 1000 * statistics.median(end - begin for begin, end in zip(written, arrived, strict=True))
+
+
+def write_cpu_us(url, payload):
+    """The microseconds of CPU time that the writer's backend needs for a transaction with one routed message."""
+    with psycopg.connect(url, autocommit=True, options="-c synchronous_commit=off") as conn:
+        before = cpu_of(conn.info.backend_pid)
+        for number in range(WRITES):
+            conn.execute(INSERT, ["redis", payload, number, number], prepare=True)
+        return 1e6 * (cpu_of(conn.info.backend_pid) - before) / WRITES
+
+
+def commits(url, payload):
+    """The commits a second of writers at full load, while the relay delivers."""
+    sql(url, f"drop table if exists orders; {ORDERS}")
+    rate, _ = burst(url, message(sink="'redis'", payload=f"'{payload}'"), STEADY_S)
+    return rate
 
 
 def backlog(url, payload, sink):

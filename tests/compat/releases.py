@@ -38,11 +38,19 @@ COMMITS = {
     47: "6581db7",
 }
 """The commit of each release, by its schema version."""
-PREVIOUS = max(COMMITS)
+RELEASES = {schema: (schema, commit) for schema, commit in COMMITS.items()} | {"1.19.1": (47, "d1c7656")}
+"""The schema version and the commit of each release, oldest first. One without a new schema goes by its version."""
+
+
+def _latest_before(schema):
+    return [name for name, (version, _) in RELEASES.items() if version < schema][-1]
+
+
+PREVIOUS = list(RELEASES)[-1]
 """The latest of them, which has the most to keep. The system tier checks it, and the long tier all others."""
-MIGRATED = max(schema for schema in COMMITS if schema < migrations()[-1].version)
+MIGRATED = _latest_before(migrations()[-1].version)
 """The latest that an upgrade has to migrate."""
-LOCKED = max(schema for schema in COMMITS if schema < LAST_LOCKING)
+LOCKED = _latest_before(LAST_LOCKING)
 """The latest whose upgrade has to lock all the tables that relays write."""
 BEFORE_LOCK_ORDER = 46
 """The latest whose claims could lock the outbox before relay.claims."""
@@ -50,8 +58,13 @@ EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,d
 EXTRAS |= {schema: f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq" for schema in COMMITS if schema >= 25}
 
 
+def title(name):
+    """The name of a release in a test's id or a report."""
+    return f"schema{name}" if name in COMMITS else name
+
+
 def _schemas(in_ci):
-    return [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one != in_ci)) for one in COMMITS]
+    return [pytest.param(name, id=title(name), marks=() if name == in_ci else pytest.mark.long) for name in RELEASES]
 
 
 SCHEMAS = _schemas(PREVIOUS)
@@ -73,9 +86,9 @@ TREE = Release(None, Path(relay.__file__).parents[1], Path(sys.executable))
 
 
 @downloads
-def install(schema):
-    """The release of a schema version. It is installed once a machine."""
-    commit = COMMITS[schema]
+def install(name):
+    """The release with a key of `RELEASES`. It is installed once a machine."""
+    schema, commit = RELEASES[name]
     folder = cache_dir() / "releases" / f"{commit}-{sys.implementation.cache_tag}"
     release = Release(schema, folder / "source", folder / "venv" / "bin" / "python")
     with locked("releases"):

@@ -12,7 +12,7 @@ import requests
 from relay import job_state
 from tests.compat.deployment import Deployment, copies, in_stream
 from tests.compat.filled import IN_DOUBT, JID, fill, write_captured
-from tests.compat.releases import PREVIOUS, TREE, with_migration
+from tests.compat.releases import PREVIOUS, TREE, title, with_migration
 from tests.servers.base import LOCALHOST, autocommit, wait_until
 from tests.servers.postgres import new_database
 
@@ -206,7 +206,7 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [PREVIOUS], indirect=True, ids="schema{}".format)
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True, ids=title)
 def test_what_a_release_stores_in_the_new_schema_is_delivered_once(
     release, postgres_server, kafka, elasticmq, tmp_path
 ):

@@ -99,8 +99,8 @@ DOWNLOADS = PROMISES | {
     "OpenTelemetry's tracer of aiohttp, from PyPI, for webhooks": [(python_with, None, *AIOHTTP_TRACER)],
     "gevent and eventlet, from PyPI, whose patches an application may apply": [(python_with, None, *GREEN_THREADS)],
     "Earlier releases of ours, from git history and PyPI, for upgrades": [
-        (releases.install, schema)
-        for schema in sorted({releases.PREVIOUS, releases.MIGRATED, releases.LOCKED, releases.BEFORE_LOCK_ORDER})
+        (releases.install, name)
+        for name in dict.fromkeys([releases.PREVIOUS, releases.MIGRATED, releases.LOCKED, releases.BEFORE_LOCK_ORDER])
     ],
 }
 """By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""
