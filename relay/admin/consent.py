@@ -35,8 +35,9 @@ def check_consent(query: Query, changes: Difference, consent: Consent) -> None:
     if changes.overlaps and not consent.allow_overlap:
         overlaps = "; ".join(map(describe_overlap, changes.overlaps[:MAX_NAMED]))
         raise ActionRequired(
-            f"nothing was applied: {overlaps}. A message that matches both routes would go to both sinks. Narrow the "
-            f"route. If you want those copies, pass --allow-overlap once, and {SEE_SERVICES}"
+            f"nothing was applied: {overlaps}. A message that matches both routes would go to both sinks. Choose other "
+            "kinds, or have the wider route narrowed by its owner. If you want those copies, pass --allow-overlap "
+            f"once, and {SEE_SERVICES}"
         )
     if changes.service:
         check_no_old_relays(query)

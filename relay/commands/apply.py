@@ -226,7 +226,7 @@ def _warn_of_jobs(settings: Settings) -> None:
         print_notice(f"Warning: {describe(finding)}")
     for name, adoption in settings.adopt.items():
         if adoption.cutover is None and adoption.is_bridge:
-            print_notice(f'Warning: relay run will send all waiting rows of "{name}", so no other producer must run')
+            print_notice(f'Warning: relay run will send all waiting rows of "{name}", so its old reader must not run')
         elif adoption.cutover is None:
             print_notice(
                 f'Warning: relay run will move all due jobs of "{name}", with no rollback: [cutover.{name}] is missing'
