@@ -2566,6 +2566,25 @@ $$;
 
 COMMENT ON FUNCTION relay.refuse_old_apply() IS 'Keeps the apply of an earlier release from changing what a named service has applied.';
 
+CREATE FUNCTION relay.refuse_old_registration() RETURNS trigger
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  v_sink record;
+begin
+  select s.name, s.service into v_sink from relay.sinks s where s.service is not null and new.sinks ? s.name order by s.name limit 1;
+  if found then
+    raise exception using errcode = 'object_not_in_prerequisite_state',
+      message = format('sink "%s" belongs to the service "%s": remove or rename it in this file, or upgrade to release 1.23 or later',
+                       v_sink.name, v_sink.service);
+  end if;
+  return new;
+end
+$$;
+
+COMMENT ON FUNCTION relay.refuse_old_registration() IS 'Keeps a relay of an earlier release from serving the sink of a named service.';
+
 CREATE FUNCTION relay.refuse_old_relay() RETURNS trigger
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -3013,7 +3032,7 @@ COMMENT ON FUNCTION relay.run_schedule(name text, tick text, OUT outcome text, O
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 48$$;
+    AS $$select 49$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -5352,6 +5371,8 @@ CREATE TRIGGER refuse_old_apply BEFORE DELETE OR UPDATE OF hi ON relay.routes FO
 CREATE TRIGGER refuse_old_apply BEFORE DELETE ON relay.schedules FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_apply();
 
 CREATE TRIGGER refuse_old_apply BEFORE DELETE OR UPDATE OF max_attempts ON relay.sinks FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_apply();
+
+CREATE TRIGGER refuse_old_registration BEFORE INSERT ON relay.relays FOR EACH ROW WHEN ((COALESCE(new.schema_version, 0) < 48)) EXECUTE FUNCTION relay.refuse_old_registration();
 
 CREATE TRIGGER refuse_old_relay BEFORE UPDATE OF claim_token ON relay.outbox FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_relay();
 

@@ -16,7 +16,7 @@ from typing import Any, LiteralString, NamedTuple
 from psycopg import Connection
 
 from relay.admin import audit, schedules
-from relay.admin.apply_plan import Difference, difference
+from relay.admin.apply_plan import Difference, difference, stored_digest
 from relay.admin.consent import NO_CONSENT, Consent, Query, check_consent
 from relay.admin.scope import Scope
 from relay.basics.statements import statement
@@ -289,6 +289,9 @@ def _apply(
         if changes.switches or any(_can_strand_messages(change.old, change.new) for change in changes.sinks):
             conn.execute(statement("admin/apply/lock_writers"))
             check_no_stranded_messages(query, changes)
+        for former_owner in set(changes.transfers.values()):
+            digest = stored_digest(partial(conn.execute, binary=True), former_owner)
+            conn.execute(statement("admin/services/mark_replaced"), {"service": former_owner, "digest": digest})
         _write(conn, changes)
         schedules.store(conn, changes.schedules)
         _remember(conn, changes)
@@ -300,8 +303,6 @@ def _remember(conn: Connection[Any], changes: Difference) -> None:
     """Record the applied configuration, and those that it replaces."""
     before, digest = changes.digests
     conn.execute(statement("admin/apply/remember"), {"before": before, "digest": digest, "service": changes.service})
-    if former_owners := set(changes.transfers.values()):
-        conn.execute(statement("admin/services/mark_replaced"), {"services": list(former_owners)})
 
 
 def _can_strand_messages(old: Any, new: Any) -> bool:

@@ -242,6 +242,17 @@ def _adoption_changes(query: Query, settings: Settings) -> list[RowChange[Adopti
     return changes
 
 
+def stored_digest(query: Query, service: str | None) -> bytes:
+    """Return the digest of the sinks, routes and schedules that a service has in the database."""
+    all_sinks = map(SinkRow._make, query(statement("admin/apply/configured_sinks")))
+    sinks = {sink.name: sink for sink in all_sinks if sink.service == service}
+    all_routes = map(RouteRow._make, query(statement("admin/apply/configured_routes")))
+    routes = [route for route in all_routes if route.sink in sinks]
+    all_schedules = map(ScheduleRow._make, query(statement("admin/schedules/configured")))
+    schedules = [schedule for schedule in all_schedules if schedule.service == service]
+    return _digest(service, sinks.values(), routes, schedules)
+
+
 def _digest(service: str | None, *tables: Iterable[SinkRow | RouteRow | ScheduleRow]) -> bytes:
     """Return a hash of a service's rows that does not depend on their order.
 

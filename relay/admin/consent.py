@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, LiteralString, NamedTuple
 
 from relay.admin.apply_plan import Difference
-from relay.admin.ownership import SEE_SERVICES, NameTaken, describe_service
+from relay.admin.ownership import SEE_SERVICES, NameTaken, OwnedName, Owners, check_table, describe_service, read_owners
 from relay.admin.routes import Overlap
 from relay.basics.statements import statement
+from relay.config.settings import Settings
+from relay.database.connection import Database
 from relay.database.migrations import FIRST_SERVICES
 from relay.errors import ActionRequired
 
@@ -32,6 +34,7 @@ def check_consent(query: Query, changes: Difference, consent: Consent) -> None:
     """Raise `ActionRequired` if `changes` need a consent that was not given, or relays of a newer release."""
     if changes.transfers and not consent.take_ownership:
         raise NameTaken(changes.transfers)
+    _check_feeders_move(query, changes.transfers)
     if changes.overlaps and not consent.allow_overlap:
         overlaps = "; ".join(map(describe_overlap, changes.overlaps[:MAX_NAMED]))
         raise ActionRequired(
@@ -40,7 +43,33 @@ def check_consent(query: Query, changes: Difference, consent: Consent) -> None:
             f"once, and {SEE_SERVICES}"
         )
     if changes.service:
-        check_no_old_relays(query)
+        check_no_old_relays(query, [new.name for _, new in changes.sinks if new])
+
+
+def _check_feeders_move(query: Query, transfers: Owners) -> None:
+    """Raise `ActionRequired` if a hand-over would separate a sink from an adoption or a schedule that writes to it."""
+    sinks = [owned.name for owned in transfers if owned.type == "sink"]
+    if not sinks:
+        return
+    for type_, name, sink in query(statement("admin/services/feeders"), {"sinks": sinks}):
+        if OwnedName(type_, name) not in transfers:
+            raise ActionRequired(
+                f'nothing was applied: {type_} "{name}" writes to sink "{sink}", but would stay with '
+                f"{describe_service(transfers[OwnedName('sink', sink)])}. Copy it into this file too, or have that "
+                f"service remove it first, and {SEE_SERVICES}"
+            )
+
+
+def check_tables(database: Database, settings: Settings) -> None:
+    """Raise `ActionRequired` if an adoption of the file would begin to read another service's table."""
+    if not settings.adopt:
+        return
+    owners = dict(read_owners(database.query, settings.service, with_schedules=False))
+    if owners:
+        # A hand-over makes these the service's own.
+        owners |= {OwnedName("adoption", name): settings.service for name in settings.adopt}
+    for adoption in settings.adopt.values():
+        check_table(database, settings.service, adoption, owners)
 
 
 def describe_overlap(overlap: Overlap) -> str:
@@ -51,14 +80,15 @@ def describe_overlap(overlap: Overlap) -> str:
     )
 
 
-def check_no_old_relays(query: Query) -> None:
-    """Raise `ActionRequired` if the first named service must wait for an upgrade of the running relays.
+def check_no_old_relays(query: Query, sinks: Sequence[str] = ()) -> None:
+    """Raise `ActionRequired` if a named service must wait for an upgrade of the running relays.
 
-    Such a relay would serve another service's sink, and its deployment's next apply would fail.
+    The first one waits for all of them, because their deployments' next apply would fail. Later, it waits for those
+    that have one of `sinks`, because the database would refuse their registration.
     """
-    rows = query(statement("admin/services/old_relays"), {"first_version": FIRST_SERVICES})
+    rows = query(statement("admin/services/old_relays"), {"first_version": FIRST_SERVICES, "sinks": list(sinks)})
     if relays := [relay for (relay,) in rows]:
         raise ActionRequired(
-            "the first named service cannot be created while relays of an older release run "
+            "a named service cannot get these sinks while relays of an older release run "
             f"({', '.join(relays[:MAX_NAMED])}): upgrade them to release 1.23 or later"
         )

@@ -21,7 +21,7 @@ from relay.config.interpolation import variable_text
 from relay.config.load import reload_stored
 from relay.config.settings import BaseSettings, Settings
 from relay.database.connection import Database
-from relay.errors import DatabaseUnavailable, RelayError, UsageError
+from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, UsageError
 
 ROLLOUT_S: Final = 600.0
 """Seconds after an apply in which an earlier configuration is expected to be still deployed."""
@@ -95,7 +95,10 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
         # the applied configuration.
         ((is_rollout,),) = database.query(statement("admin/drift/started_before_apply"), params)
     # Two services without names remove each other's sinks, which looks like a rollout that never ends.
-    misses_sinks = not settings.service and any(old is None for old, _ in changes.sinks)
+    missing_sinks = [new.name for old, new in changes.sinks if new and not old]
+    misses_sinks = bool(missing_sinks) and not settings.service
+    if misses_sinks and is_overdue:
+        is_overdue = not _were_just_removed(database, missing_sinks)
     if (is_rollout or (replacements and is_deployed)) and not (misses_sinks and is_overdue):
         return Drift()
     differences = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
@@ -104,6 +107,15 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
     else:
         remedy = _remedy(settings, is_replaced=bool(replacements), is_partial=is_partial)
     return Drift(differences=differences, remedy=remedy, is_applied=is_last and not differences, applied_at=applied_at)
+
+
+def _were_just_removed(database: Database, sinks: Collection[str]) -> bool:
+    """Return whether applies have removed all these sinks within the time of a rollout."""
+    with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the audit log.
+        params = {"changes": [f"removed sink {name}" for name in sinks], "seconds": ROLLOUT_S}
+        ((are_recent,),) = database.query(statement("admin/drift/are_recent_changes"), params)
+        return bool(are_recent)
+    return False
 
 
 def _remedy(settings: Settings, *, is_replaced: bool, is_partial: bool) -> str:

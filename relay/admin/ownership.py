@@ -6,11 +6,15 @@ A service is the value of a file's `service` key. None stands for the files with
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Literal, LiteralString, NamedTuple
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, Literal, LiteralString, NamedTuple
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.errors import ActionRequired
+
+if TYPE_CHECKING:
+    from relay.config.adoptions import AdoptionSettings
 
 Query = Callable[[LiteralString], Iterable[tuple[Any, ...]]]
 
@@ -42,25 +46,24 @@ class AdoptionRow(NamedTuple):
         return (self.name,)
 
 
-def read_owners(query: Query, service: str | None) -> Owners:
+def read_owners(query: Query, service: str | None, *, with_schedules: bool = True) -> Owners:
     """Return the service of each name. Empty if neither the database nor the caller's `service` is a named one."""
     sinks = list(query(statement("admin/services/sinks")))
     if not (service or any(owner for _, owner in sinks)):
         return {}
     owners = {OwnedName("sink", name): owner for name, owner in sinks}
-    owners |= {OwnedName("schedule", name): owner for name, owner in query(statement("admin/services/schedules"))}
     owners |= {OwnedName("adoption", name): owner for name, owner, _ in read_adoptions(query, service)}
+    if with_schedules:
+        owners |= {OwnedName("schedule", name): owner for name, owner in query(statement("admin/services/schedules"))}
     return owners
 
 
-def read_adoptions(query: Query, service: str | None) -> list[tuple[Any, ...]]:
+def read_adoptions(query: Query, service: str | None) -> Iterable[tuple[Any, ...]]:
     """Return each adoption's name and service, and whether a cut-over or a watched table uses the name.
 
-    A role with manual grants may not be allowed to read them. Unless the caller's `service` is a named one, there are
-    then none, because another team's choice of a name must not stop this team's relays.
+    A caller without a `service` gets only those of named services, because all others are its own.
     """
-    ((may_read,),) = query(statement("admin/services/may_read_adoptions"))
-    return list(query(statement("admin/services/adoptions"))) if service or may_read else []
+    return query(statement("admin/services/adoptions" if service else "admin/services/named_adoptions"))
 
 
 def describe_service(service: str | None) -> str:
@@ -81,18 +84,46 @@ class NameTaken(ActionRequired):
         super().__init__(f"{describe_owners(owners)}. {NAME_CONFLICT_REMEDY}")
 
 
-def claim_adoption(database: Database, service: str | None, name: str, sink: str | None) -> None:
+def claim_adoption(database: Database, service: str | None, adoption: AdoptionSettings) -> None:
     """Record that an adoption is `service`'s, because it can run without having been applied.
 
     Raises:
         NameTaken: the adoption or its sink belongs to another service.
+        ActionRequired: another service reads its table.
     """
-    owners = read_owners(database.query, service)
-    adoption = OwnedName("adoption", name)
-    names = [adoption, OwnedName("sink", sink)] if sink else [adoption]
+    owners = read_owners(database.query, service, with_schedules=False)
+    own_name = OwnedName("adoption", adoption.name)
+    names = [own_name, OwnedName("sink", adoption.sink)] if adoption.sink else [own_name]
     if foreign := {owned: owners[owned] for owned in names if owners.get(owned, service) != service}:
         raise NameTaken(foreign)
-    if service and adoption not in owners:
-        ((owner,),) = database.query(statement("admin/services/claim_adoption"), {"name": name, "service": service})
+    if service and own_name not in owners:
+        params = {"name": adoption.name, "service": service}
+        ((owner,),) = database.query(statement("admin/services/claim_adoption"), params)
         if owner != service:
-            raise NameTaken({adoption: owner})
+            raise NameTaken({own_name: owner})
+    check_table(database, service, adoption, owners)
+
+
+def check_table(database: Database, service: str | None, adoption: AdoptionSettings, owners: Owners) -> None:
+    """Raise `ActionRequired` if the adoption would begin to read a table that another service reads.
+
+    Adoptions that have both read a table go on, also if a hand-over has separated them.
+    """
+    table = ".".join(adoption.adapter.table)
+    readers = _readers_of(database, table) if owners else []
+    if adoption.name in readers:
+        return
+    for reader in readers:
+        owner = owners.get(OwnedName("adoption", reader))
+        if owner != service:
+            raise ActionRequired(
+                f"{table} belongs to {describe_service(owner)}, which reads it with [adopt.{reader}]. Each service "
+                f"would get only some of its rows. Correct the table of [adopt.{adoption.name}]. To hand the table "
+                f"over, {SEE_SERVICES}"
+            )
+
+
+def _readers_of(database: Database, table: str) -> list[str]:
+    with suppress(ActionRequired):  # Manual grants may not cover relay.source_tables, and rows must move regardless.
+        return [name for (name,) in database.query(statement("admin/services/readers"), {"table": table})]
+    return []

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import shlex
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from relay.admin import holds
 from relay.admin.holds import ActiveHold
+from relay.admin.ownership import describe_service
 from relay.admin.schedules import ScheduleStatus, read_schedules
 from relay.admin.scope import Scope
 from relay.basics.statements import statement, statement_names
@@ -125,6 +127,19 @@ class Status:
         """Return why the sink is behind; None if it is not, or if it has stopped delivering since the diagnosis."""
         return self.bottlenecks.get(sink.name) if sink.served and sink.paused is None else None
 
+    def _due_without_relays(self) -> Mapping[str | None, int]:
+        """Return the number of due messages of each service that has no relay. If none runs at all, the key is None."""
+        running_services = {relay.service for relay in self.inventory}
+        counts: Counter[str | None] = Counter()
+        for sink in self.sinks:
+            if not (sink.waiting and sink.due):
+                continue
+            if not self.relays:
+                counts[None] += sink.due
+            elif sink.known and sink.service not in running_services:
+                counts[sink.service] += sink.due
+        return counts
+
     def problems(self, *, max_age: float, max_dead: int) -> list[str]:
         """Return a line for each problem in this snapshot that needs an operator.
 
@@ -135,9 +150,9 @@ class Status:
         problems = []
         if self.unrouted:
             problems.append(f"messages that no route matches: {self.unrouted:,}; add one, then: relay apply")
-        due = sum(sink.due for sink in self.sinks if sink.waiting)
-        if due and not self.relays:
-            problems.append(f"no relay runs; messages that are due: {due:,}; start one: relay run")
+        for service, due in self._due_without_relays().items():
+            owner = f" for {describe_service(service)}" if self.relays else ""
+            problems.append(f"no relay runs{owner}; messages that are due: {due:,}; start one: relay run")
         if not any(sink.known for sink in self.sinks):
             problems.append(
                 "the database has no sinks for this configuration, so nothing is delivered: relay apply writes them"

@@ -193,6 +193,10 @@ class Adoptions:
         with closing(self._new_database("drain count", brief=True)) as database:
             return all(_has_no_rows(database, mover) for mover in blocked)
 
+    def foreign_names(self) -> set[str]:
+        """Return the adoptions that do not run, because they or their sinks belong to another service."""
+        return {name for name, mover in self._movers.items() if mover.ownership.is_foreign}
+
     def trials(self) -> dict[str, bool | None]:
         """Return whether each served adoption works: False if it has only failed, and None while that is unknown."""
         invalid_adoptions = dict.fromkeys(self._served_invalid_names, False)

@@ -43,7 +43,7 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
         adoption = usable_adoption(settings.sources, name)
         if adoption.sink is None:
             raise ConfigError([f"adopt.{name}.sink: expected a configured sink, as a cut-over needs one, got nothing"])
-        claim_adoption(database, settings.service, name, adoption.sink)
+        claim_adoption(database, settings.service, adoption)
         with database.transaction() as conn:
             # Configure the adapter for the installed version of its library. Problems with the tables are ignored here,
             # because each cut-over step reports them.

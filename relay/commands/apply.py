@@ -104,7 +104,7 @@ def apply(
     from relay.admin import apply as apply_admin
     from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
-    from relay.admin.consent import Consent, check_consent
+    from relay.admin.consent import Consent, check_consent, check_tables
     from relay.commands.init.setup import set_up_tables, warn_of_missing_steps
 
     consent = Consent(take_ownership, allow_overlap)
@@ -114,6 +114,7 @@ def apply(
         _check_not_replaced(database, settings, changes, unless_replaced=unless_replaced)
         if changes:
             check_consent(database.query, changes, consent)
+        check_tables(database, settings)
         _warn_of_other_services(changes)
         if not drop_cutover:
             apply_admin.check_keeps_cutovers(database, settings)

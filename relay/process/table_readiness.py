@@ -67,7 +67,9 @@ class TableReadiness(MaintenanceJob):
             return STARTING if None in trials.values() else "no bridged table can be read"
         if self._read_by_others is None:
             return STARTING
-        shared_trials = [trial for name, trial in trials.items() if name in self._read_by_others]
+        # An update of this service does not end the relays of an adoption's new owner.
+        shared_names = self._read_by_others - self._adoptions.foreign_names()
+        shared_trials = [trial for name, trial in trials.items() if name in shared_names]
         if False in shared_trials:
             return "a table that another relay reads cannot be read"
         return STARTING if None in shared_trials else READY

@@ -15,6 +15,12 @@ select exists (select from relay.live_relays r
                 where r.worker = coalesce(%(relay)s::text, r.worker) and {admin/services/of_relay} is not distinct from %(service)s::text
                   and r.started_at < (select max(replaced_at) from relay.configurations where service is not distinct from %(service)s))
 
+-- name: are_recent_changes
+-- Whether the audit log has each of these lines of `Difference.summary` from the last seconds.
+select bool_and(exists (select from relay.audit a
+                         where a.at > now() - make_interval(secs => %(seconds)s) and a.filter -> 'changes' ? change))
+  from unnest(%(changes)s::text[]) as change
+
 -- name: reports
 -- Each running relay's latest drift report, which is stored in the entry of one of its sinks. This reads the view relay.live_relays,
 -- because the dashboard's role may not read relay.relays.

@@ -21,15 +21,31 @@ with used as (
    union
   select name from relay.adoption_owners
    union
-  select jsonb_object_keys(r.adoptions) from relay.relays r where {admin/services/of_relay} is null and {process/process/is_live}
+  select jsonb_object_keys(r.adoptions) from relay.live_relays r where {admin/services/of_relay} is null
 )
 select known.name, o.service, known.name in (select name from used)
   from known left join relay.adoption_owners o using (name)
 
--- name: may_read_adoptions
--- Whether this role may run `adoptions`.
-select bool_and(has_table_privilege('relay.' || name, 'select'))
-  from unnest('{adoption_owners,cutovers,source_tables,relays}'::text[]) as name
+-- name: named_adoptions
+-- Every role may read this, so that another team's choice of a name needs no new grant in a deployment without one.
+select name, service, true as is_used from relay.adoption_owners
+
+-- name: readers
+-- The adoptions with which relays have moved the rows of a table.
+select adoption from relay.source_tables where name = %(table)s and adoption <> '' order by adoption
+
+-- name: feeders
+-- The adoptions and schedules that write to one of these sinks, and belong to the sink's service.
+select 'adoption', a.adoption, s.name
+  from ({admin/source_tables/adoptions}) as a (source_table, adoption, sink)
+  join relay.sinks s on s.name = a.sink
+  left join relay.adoption_owners o on o.name = a.adoption
+ where s.name = any(%(sinks)s) and o.service is not distinct from s.service
+ union
+select 'schedule', c.name, s.name
+  from relay.schedules c join relay.sinks s on s.name = c.sink
+ where s.name = any(%(sinks)s) and c.service is not distinct from s.service
+ order by 1, 2
 
 -- name: claim_adoption
 -- Returns the adoption's owner, which is `service` unless another service was first.
@@ -46,15 +62,19 @@ select * from unnest(%(name)s::text[], %(service)s::text[])
 delete from relay.adoption_owners where name = any(%(name)s)
 
 -- name: old_relays
--- The versions and hosts of the running relays that do not know about services. No row if the database has a named service already.
--- `relay init` asks before it migrates, so to_jsonb reads a column that may not exist yet.
+-- The versions and hosts of the running relays that do not know about services. If the database has a named service already, only those
+-- that have one of `sinks`. `relay init` asks before it migrates, so to_jsonb reads a column that may not exist yet.
 select distinct format('%%s on %%s', coalesce(r.version, 'an early release'), coalesce(r.host, r.worker))
   from relay.live_relays r
  where coalesce(r.schema_version, 0) < %(first_version)s
-   and not exists (select from relay.sinks s where to_jsonb(s) ->> 'service' is not null)
+   and (r.sinks ?| %(sinks)s::text[] or not exists (select from relay.sinks s where to_jsonb(s) ->> 'service' is not null))
  order by 1
 
 -- name: mark_replaced
--- After a hand-over, the former owners' files are outdated.
-update relay.configurations set replaced_at = now()
- where replaced_at is null and array_position(%(services)s::text[], service) is not null
+-- After a hand-over, the former owner's file is outdated. It is not listed yet if `relay init` or an earlier release wrote its rows.
+with ended as (
+  update relay.configurations set replaced_at = now()
+   where replaced_at is null and service is not distinct from %(service)s::text and digest <> %(digest)s
+)
+insert into relay.configurations (digest, replaced_at, service) values (%(digest)s, now(), %(service)s)
+    on conflict (digest) do update set replaced_at = excluded.replaced_at

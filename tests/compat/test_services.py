@@ -81,3 +81,32 @@ def test_an_earlier_apply_changes_no_kind_of_row(release, database_url, tmp_path
         shop.configure(configured_sinks, **sections)
         refused = shop.run(release, "apply", "--yes", "--keep-history", "--drain", "1s")
         assert (refused.returncode, refused.stderr, shop.sql(CONFIGURATION)) == (1, Facts("upgrade"), before)
+
+
+@with_migration
+def test_an_earlier_relay_gets_no_message_of_a_named_service(release, database_url, tmp_path, redis_url, redis_client):
+    if release.schema < 20:
+        pytest.skip("it does not register its sinks")
+
+    def stream(name, key):
+        return {name: {"type": "redis-stream", "url": redis_url, "stream": key}}
+
+    shop = deploy(release, database_url, tmp_path, stream("shop", "shop"))
+    (tmp_path / "billing").mkdir()
+    billing = replace(shop, folder=tmp_path / "billing")
+    billing.configure(stream("jobs", "billing"), service="billing", routes=[])
+    billing.must(TREE, "apply", "--setup")
+    shop.sql("insert into relay.outbox (sink, kind, payload) values ('jobs', 'invoice.paid', '[]')")
+
+    shop.configure(stream("shop", "shop") | stream("jobs", "shop"))
+    with shop.relay(release) as relay:
+        wait_until(lambda: relay.server.tail() == Facts("jobs ... belongs to ... billing ... upgrade"), timeout=60)
+        assert not relay.ready()
+    assert (redis_client.xlen("shop"), shop.count("outbox")) == (0, 1)
+
+    shop.configure(stream("shop", "shop"))
+    with shop.relay(release):
+        wait_until(lambda: shop.count("live_relays"), timeout=60)
+        billing.configure(stream("shop", "shop") | stream("jobs", "billing"), service="billing", routes=[])
+        refused = billing.run(TREE, "apply", "--yes", "--take-ownership")
+        assert (refused.returncode, refused.stderr) == (1, Facts("older release ... upgrade"))

@@ -29,8 +29,8 @@ PUBLIC_MAY_CALL = {
     "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text,"
     "timestamp with time zone,text,interval)",
 }
-PUBLIC_MAY_READ = ("listeners", "notify_budget")
-"""Inserts read them. They tell whether relays listen and writers notify, which any role can see by listening too."""
+PUBLIC_MAY_READ = ("adoption_owners", "listeners", "notify_budget")
+"""The first has only names. Inserts read the others, which tell what any role can see by listening too."""
 WRITERS_MAY_ATTACH = {"relay.capture()", "relay.accept_debezium()", "relay.shadow_job()", "relay.wake_adoption()"}
 WRITERS_MAY_CALL = {
     "relay.cancel(text,text)",

@@ -15,6 +15,7 @@ from psycopg.sql import SQL, Identifier
 
 from relay.admin import apply
 from relay.admin.apply_plan import difference
+from relay.admin.consent import describe_overlap
 from relay.admin.ownership import SEE_SERVICES, NameTaken, OwnedName
 from relay.adopt.bridge.index_build import LOCK_WAIT_S, IndexBuild
 from relay.adopt.cutover import faults, head_start
@@ -187,6 +188,11 @@ class Setup:
             self.adoptions = [
                 adoption for adoption in self.adoptions if OwnedName("adoption", adoption.name) not in changes.transfers
             ]
+        elif changes.overlaps:
+            self.on_notice(
+                f"Warning: the routes were not added, because {describe_overlap(changes.overlaps[0])}. To see what "
+                "else differs, run: relay apply --dry-run"
+            )
         elif changes:
             self.on_notice(
                 "Warning: the database has other sinks, routes or schedules than this configuration, and they were "

@@ -1,4 +1,4 @@
-"""Keeps a mover from reading its table under a name that belongs to another service."""
+"""Keeps a mover from reading another service's table, or its own under another service's name."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Final
 from relay.admin.ownership import NameTaken, claim_adoption
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
+from relay.errors import ActionRequired
 from relay.runtime.timers import Interval
 
 CHECK_INTERVAL_S: Final = 10.0
@@ -23,20 +24,20 @@ class OwnershipCheck:
 
     def __init__(self, database: Database, adoption: AdoptionSettings, service: Callable[[], str | None]) -> None:
         self.is_foreign = False
-        """True if the last check has failed."""
+        """True if the last check has found that the adoption or its sink is another service's."""
         self._database = database
         self._adoption = adoption
         self._service = service
         self._timer = Interval(CHECK_INTERVAL_S)
 
     def run(self) -> None:
-        """Raise `NameTaken` if the adoption or its sink belongs to another service."""
+        """Raise `ActionRequired` if the adoption, its sink or its table belongs to another service."""
         if not self._timer.is_due():
             return
         try:
-            claim_adoption(self._database, self._service(), self._adoption.name, self._adoption.sink)
-        except NameTaken:
-            self.is_foreign = True
+            claim_adoption(self._database, self._service(), self._adoption)
+        except ActionRequired as error:
+            self.is_foreign = isinstance(error, NameTaken)
             raise
         self.is_foreign = False
         self._timer.restart()

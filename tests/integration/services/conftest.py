@@ -10,7 +10,10 @@ from tests.harness.command import Command
 from tests.integration.adopt.bridge.conftest import notes, real_sidekiq, running, volume  # noqa: F401
 from tests.servers.base import autocommit, wait_until
 
-ROLLOUT_IS_OVER = "update relay.configurations set replaced_at = replaced_at - interval '11 minutes'"
+ROLLOUT_IS_OVER = """
+update relay.configurations set replaced_at = replaced_at - interval '11 minutes';
+update relay.audit set at = at - interval '11 minutes'
+"""
 CONFIGURATION = """
 select array(select s::text from relay.sinks s order by 1), array(select r::text from relay.routes r order by 1),
        array(select concat_ws(' ', name, cron, service) from relay.schedules order by 1),

@@ -71,6 +71,53 @@ def test_a_dropped_adoption_stays_with_its_service_until_it_is_forgotten(shared)
     assert (shop.deploy().problems(), shared.owners("adoption_owners")) == ("", {})
 
 
+def test_a_table_of_another_service_is_refused_under_any_name(shared, teams):
+    shop, billing = teams
+    shared.sql(JOBS.format("jobs"))
+    shop.write(sink("a"), adoption("jobs", "jobs", "a")).deploy().relay("run", "--drain")
+    billing.write(sink("b")).deploy().write(sink("b"), adoption("renamed", "jobs", "b"))
+    for options in ([], ["--take-ownership", "--allow-overlap"]):
+        assert billing.refusal(*options) == Facts("public.jobs belongs to ... [adopt.jobs]")
+    shared.sql(ADD_JOBS.format("jobs", 1, 5))
+    done = billing.relay.run("run", "--drain")
+    assert (done.returncode, done.stderr) == (1, Facts("public.jobs belongs to"))
+    assert shared.sql("select count(finished_at) from jobs") == [(0,)]
+    with shop.running(), billing.running():
+        wait_until(lambda: billing.problems() == Facts("public.jobs belongs to"), timeout=60)
+        assert shop.problems() == ""
+
+
+def test_two_adoptions_of_one_table_can_be_separated(shared):
+    shared.sql(JOBS.format("jobs"))
+    stays = sink("a"), adoption("a", "jobs", "a") + 'where = "id % 2 = 0"\n'
+    moves = sink("b"), adoption("b", "jobs", "b") + 'where = "id % 2 = 1"\n'
+    shop = shared.team().write(*stays, *moves).deploy()
+    shop.relay("run", "--drain")
+    billing = shared.team("billing").write(*moves).deploy("--take-ownership")
+    shared.sql(ADD_JOBS.format("jobs", 1, 6))
+    for team in (billing, shop.write(*stays).deploy()):
+        team.relay("run", "--drain")
+    assert shared.sql("select count(finished_at) from jobs") == [(6,)]
+
+
+def test_a_hand_over_may_bring_a_second_adoption_of_the_table(shared):
+    shared.sql(JOBS.format("jobs"))
+    sections = sink("a"), adoption("a", "jobs", "a")
+    shared.team().write(*sections).deploy().relay("run", "--drain")
+    shared.team("billing").write(*sections, adoption("b", "jobs", "a")).deploy("--take-ownership")
+    assert shared.owners("adoption_owners") == {"a": "billing", "b": "billing"}
+
+
+@pytest.mark.parametrize("type_", ["adoption", "schedule"])
+def test_a_sink_is_handed_over_only_with_what_writes_to_it(shared, teams, type_):
+    shop, billing = teams
+    shared.sql(JOBS.format("jobs"))
+    feeder = {"adoption": adoption("feed", "jobs", "b"), "schedule": schedule("feed") + 'sink = "b"\n'}[type_]
+    shop.write(sink("a"), sink("b"), feeder).deploy().relay("run", "--drain")
+    assert billing.write(sink("b")).refusal("--take-ownership") == Facts(f'{type_} "feed" writes to sink "b"')
+    billing.write(sink("b"), feeder).deploy("--take-ownership")
+
+
 def test_a_catch_all_route_and_another_service_need_consent_in_either_order(shared, teams):
     shop, billing = teams
     shop.write(sink("jobs", "*")).deploy()
@@ -195,7 +242,10 @@ def test_a_file_without_a_name_that_is_alone_needs_no_new_privilege(shared):
 def test_manual_grants_keep_working_after_another_team_has_named_its_service(shared):
     shared.sql(JOBS.format("jobs") + ADD_JOBS.format("jobs", 1, 5))
     shop = shared.team().write(sink("jobs"), adoption("jobs", "jobs", "jobs")).deploy()
-    shared.team("billing").write(sink("invoices")).deploy()
+    shared.sql(JOBS.format("theirs"))
+    billing = shared.team("billing").write(sink("invoices"), adoption("theirs", "theirs", "invoices", is_bridge=False))
+    billing.deploy().relay("cutover", "set", "theirs", "100")
+    billing.relay("run", "--drain")
     with role(shared.url, "shop_") as url:
         name = conninfo_to_dict(url)["user"]
         shared.sql(f"""
@@ -209,6 +259,18 @@ def test_manual_grants_keep_working_after_another_team_has_named_its_service(sha
         assert shared.sql("select count(finished_at) from jobs") == [(5,)]
         assert (shop.relay("apply"), shop.problems()) == ("no difference\n", "")
         assert shop.write(sink("jobs"), sink("invoices")).refusal() == Facts('sink "invoices" belongs to')
+
+
+def test_an_operator_can_still_set_the_percentage_of_a_cutover(shared, teams):
+    shop, billing = teams
+    shared.sql(JOBS.format("jobs"))
+    shop.write(sink("a"), adoption("jobs", "jobs", "a", is_bridge=False)).deploy().relay("cutover", "set", "jobs", "10")
+    billing.write(sink("b")).deploy()
+    with role(shared.url, "operator_") as url:
+        name = conninfo_to_dict(url)["user"]
+        shared.sql(f"grant relay_operator to {name}; grant select on jobs to {name}")
+        Command(url, shop.file.parent)("cutover", "set", "jobs", "0")
+    assert shared.sql("select share from relay.cutovers") == [(0,)]
 
 
 def test_a_file_without_a_name_that_removes_a_sink_is_told_of_the_setting(shared):

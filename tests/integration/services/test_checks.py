@@ -3,9 +3,12 @@
 import json
 from urllib.parse import urlsplit
 
+import pytest
+
 from tests.harness.facts import Facts
+from tests.harness.outbox import Relay
 from tests.integration.services.conftest import ADD_JOBS, JOBS, ROLLOUT_IS_OVER, adoption, schedule, sink
-from tests.servers.base import wait_until
+from tests.servers.base import LOCALHOST, free_port, wait_until
 
 
 def test_the_problems_of_one_service_fail_only_its_check(shared, teams):
@@ -66,8 +69,10 @@ def test_another_service_neither_prolongs_a_rollout_nor_completes_it(shared, tea
         assert shop.problems() == Facts("A later apply")
 
 
-def test_the_former_owner_has_the_time_of_a_rollout_to_drop_a_sink(shared):
-    shop = shared.team().write(sink("jobs"), sink("invoices")).deploy()
+@pytest.mark.parametrize("first_command", [["apply"], ["run", "--setup", "--drain"]], ids=["applied", "set up"])
+def test_the_former_owner_has_the_time_of_a_rollout_to_drop_a_sink(shared, first_command):
+    shop = shared.team().write(sink("jobs"), sink("invoices"))
+    shop.relay(*first_command)
     shared.team("billing").write(sink("invoices")).deploy("--take-ownership")
     assert shop.problems() == ""
     shared.sql(ROLLOUT_IS_OVER)
@@ -89,6 +94,39 @@ def test_files_without_names_that_replace_each_other_are_told_of_the_setting(sha
             assert billing.problems() == Facts("sink jobs is missing ... service =")
             ((reason,),) = shared.sql("select waits from relay.serving where sink = 'jobs'")
             assert reason == Facts("service = ... relay apply")
+
+
+def test_the_time_of_a_rollout_counts_from_the_removal_of_the_sink(shared):
+    oldest = shared.team().write(sink("jobs"), sink("old")).deploy()
+    newer = shared.team().write(sink("jobs", max_attempts=3), sink("old")).deploy()
+    shared.sql(ROLLOUT_IS_OVER)
+    newer.write(sink("jobs", max_attempts=3)).deploy()
+    assert oldest.problems() == ""
+    shared.sql(ROLLOUT_IS_OVER)
+    assert oldest.problems() == Facts("sink old is missing ... service =")
+
+
+def test_a_check_of_all_services_finds_one_without_a_relay(shared, teams):
+    shop, billing = teams
+    billing.write(sink("invoices", "invoice.*")).deploy()
+    with shop.write(sink("jobs")).deploy().running():
+        monitor = shared.team()
+        assert monitor.problems() == ""
+        shared.publish("invoice.paid", 20)
+        for options in ([], ["--sink", "invoices"]):
+            assert monitor.problems(*options) == Facts("no relay runs ... 20")
+        assert (monitor.problems("--sink", "jobs"), shop.problems()) == ("", "")
+
+
+def test_the_former_owners_relay_is_ready_without_the_table_that_was_handed_over(shared):
+    shared.sql(JOBS.format("jobs") + JOBS.format("invoices"))
+    moves = sink("invoices"), adoption("invoices", "invoices", "invoices")
+    shop = shared.team().write(sink("jobs"), adoption("jobs", "jobs", "jobs"), *moves).deploy()
+    port = free_port()
+    with shared.team("billing").write(*moves).deploy("--take-ownership").running():
+        wait_until(lambda: shared.sql("select from relay.relays where adoptions #> '{invoices,waits}' = 'null'"))
+        with shop.running("--http", f"{LOCALHOST}:{port}") as process:
+            wait_until(Relay(process, port).ready, timeout=60)
 
 
 def test_the_status_names_its_database_and_each_sinks_service(shared):

@@ -176,7 +176,7 @@ def test_a_running_relay_follows_when_its_file_gets_a_name(shared):
 def test_a_relays_setup_adds_no_overlap(shared):
     shared.team("shop").write(sink("jobs", "*")).deploy()
     billing = shared.team("billing").write(sink("invoices", "invoice.*"))
-    assert billing.relay.run("run", "--setup", "--drain").stderr == Facts("relay apply --dry-run")
+    assert billing.relay.run("run", "--setup", "--drain").stderr == Facts("overlaps ... relay apply --dry-run")
     assert shared.sql("select sink from relay.routes") == [("jobs",)]
     shared.team("audit").write(sink("audit")).relay("run", "--setup", "--drain")
     assert shared.owners() == {"jobs": "shop", "audit": "audit"}
