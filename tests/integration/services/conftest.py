@@ -79,9 +79,9 @@ class Team:
         assert (done.returncode, self.shared.sql(CONFIGURATION)) == (1, before), done.stderr
         return done.stderr
 
-    def problems(self, *options):
+    def problems(self, *options, **variables):
         """What `status --check` reports; empty if it passes."""
-        done = self.relay.run("status", "--check", *options)
+        done = self.relay.run("status", "--check", *options, **variables)
         assert done.returncode in (0, 3), done.stderr
         return done.stderr if done.returncode else ""
 

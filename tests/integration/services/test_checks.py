@@ -23,10 +23,11 @@ def test_the_problems_of_one_service_fail_only_its_check(shared, teams):
     shared.sql("""
         insert into relay.dead (id, sink, shard, kind, payload, headers, message_id, attempts, error, created_at)
         values (0, 'jobs', 0, 'SendMail', '[]', '{}', gen_random_uuid(), 1, 'failed', now());
+        insert into relay.destinations (sink, destination, reason, retry_at) values ('jobs', 'mail', 'full', now());
         update relay.schedules set error = 'failed';
         update relay.holds set since = now() - interval '2 days'""")
     problems = shop.problems()
-    for fact in ("no relay runs ... due", "dead messages", 'schedule "report"', "[adopt.jobs]", "hold"):
+    for fact in ("no relay runs ... due", "dead messages", 'schedule "report"', "[adopt.jobs]", "hold", '"mail"'):
         assert problems == Facts(fact)
     assert billing.problems() == ""
     assert [finding["what"] for finding in billing.findings().values() if "jobs" in finding["what"]] == []
@@ -48,6 +49,25 @@ def test_a_service_without_relays_and_messages_passes_beside_a_running_one(share
         assert shop.problems() == ""
 
 
+def test_a_sink_that_the_relays_of_its_service_leave_out_fails_the_check(shared, teams):
+    shop, billing = teams
+    billing.write(sink("invoices")).deploy()
+    with shop.write(sink("jobs"), sink("mail")).deploy().running("--sink", "jobs"):
+        assert (shop.problems(), billing.problems()) == (Facts('sink "mail" ... no relay serves'), "")
+
+
+def test_a_broken_cutover_fails_only_the_checks_of_its_service(shared):
+    shared.sql(JOBS.format("jobs"))
+    shop = shared.team("shop").write(sink("a"), adoption("jobs", "jobs", "a", is_bridge=False)).deploy()
+    billing = shared.team().write(sink("b")).deploy()
+    shop.relay("cutover", "set", "jobs", "100")
+    with shop.running():
+        shared.sql("drop trigger relay_head_start_jobs on jobs")
+        wait_until(lambda: shared.team().problems() == Facts('cut-over "jobs" ... trigger'), timeout=60)
+        assert (shop.problems(), billing.problems()) == (Facts('cut-over "jobs" ... trigger'), "")
+        assert ["cutover_trigger_lost" in team.findings() for team in (shop, billing)] == [True, False]
+
+
 def test_drift_fails_only_the_check_of_its_service(shared, teams):
     shop, billing = teams
     shop.write(sink("jobs", "Send*")).deploy()
@@ -57,6 +77,8 @@ def test_drift_fails_only_the_check_of_its_service(shared, teams):
         billing.write(sink("invoices", "invoice.*")).deploy()
         assert (shop_elsewhere.problems(), billing.problems()) == (Facts("Export* → jobs is missing"), "")
         assert "configuration_differs" not in billing.findings()
+        with billing.running():
+            assert shared.team().problems() == Facts("Export* → jobs is missing"), "another's later apply hides nothing"
 
 
 def test_another_service_neither_prolongs_a_rollout_nor_completes_it(shared, teams):
@@ -67,6 +89,15 @@ def test_another_service_neither_prolongs_a_rollout_nor_completes_it(shared, tea
     shared.sql(ROLLOUT_IS_OVER)
     with billing.write(sink("invoices")).deploy().running():
         assert shop.problems() == Facts("A later apply")
+
+
+def test_another_deployment_does_not_hide_a_revert_whose_apply_was_skipped(shared, teams):
+    shop, billing = teams
+    shop.write(sink("jobs", "Send*")).deploy()
+    shared.team(shop.service).write(sink("jobs", "Mail*")).deploy()
+    with shop.running():
+        billing.write(sink("invoices")).deploy()
+        assert shop.problems(OUTBOX_RELAY_APPLY_UNLESS_REPLACED="true") == Facts("A later apply")
 
 
 @pytest.mark.parametrize("first_command", [["apply"], ["run", "--setup", "--drain"]], ids=["applied", "set up"])
