@@ -210,6 +210,21 @@ def test_a_shared_file_is_split_in_one_step(shared):
     assert shared.sql(CONFIGURATION) == before
 
 
+def test_a_service_is_renamed_without_making_another_ones_file_outdated(shared):
+    shop = shared.team().write(sink("jobs", "Send*")).deploy()
+    os.utime(shop.file, (1, 1))
+    sections = sink("invoices"), schedule("dunning"), adoption("bills", "bills", "invoices")
+    shared.team("billing").write(*sections).relay("apply")
+    shared.team("finance").write(*sections).relay("apply", "--take-ownership")
+    assert [shared.owners(table) for table in ("sinks", "schedules", "adoption_owners")] == [
+        {"jobs": None, "invoices": "finance"},
+        {"dunning": "finance"},
+        {"bills": "finance"},
+    ]
+    shared.sql("set relay.knows_services = on; delete from relay.routes")
+    assert "replaced" not in shop.relay.json("apply", "--unless-replaced")
+
+
 def test_another_deployment_does_not_make_a_file_outdated(shared, teams):
     shop, billing = teams
     os.utime(shop.write(sink("jobs", "Send*")).deploy().file, (1, 1))
@@ -222,7 +237,8 @@ def test_only_an_empty_sinks_section_removes_a_service(shared, teams):
     shop, billing = teams
     shop.write(sink("jobs")).deploy()
     billing.write(sink("invoices", "invoice.*"), schedule("dunning")).deploy()
-    for text in ("", schedule("dunning"), "[sinks]\n" + schedule("dunning")):
+    routed = adoption("bills", "bills", "invoices").replace('sink = "invoices"\n', "")
+    for text in ("", schedule("dunning"), "[sinks]\n" + schedule("dunning"), "[sinks]\n" + routed):
         assert billing.write(text).relay.run("apply", "--yes").stderr == Facts("expected sinks")
     billing.write("[sinks]\n").deploy()
     assert (shared.owners(), shared.owners("schedules")) == ({"jobs": shop.service}, {})

@@ -1,6 +1,7 @@
 """Two services deliver to real brokers through each other's deployments, and nothing is lost or misrouted."""
 
 import json
+import signal
 import threading
 from contextlib import contextmanager
 from itertools import count
@@ -119,6 +120,7 @@ def test_a_copied_adoption_neither_follows_nor_changes_the_owners_cutover(shared
     for command in (["run", "--setup", "--drain"], ["cutover", "set", "jobs", "10"], ["cutover", "rollback", "jobs"]):
         done = billing.relay.run(*command)
         assert (done.returncode, done.stderr) == (1, Facts('adoption "jobs" belongs to'))
+    assert billing.problems() == Facts('adoption "jobs" belongs to')
     assert shared.sql("select share from relay.cutovers") == [(100,)]
     assert shared.sql("select count(finished_at) from theirs") == [(0,)]
     assert shared.sql("select from pg_trigger where tgrelid = 'theirs'::regclass") == []
@@ -171,6 +173,20 @@ def test_a_running_relay_follows_when_its_file_gets_a_name(shared):
         wait_until(lambda: shared.sql("""select from relay.relays where sinks #>> '{jobs,service}' = 'shop'"""))
         shared.sql(ADD_JOBS.format("jobs", 1, 5))
         wait_until(lambda: shared.sql("select count(finished_at) from jobs") == [(5,)] and not shared.pending())
+
+
+def test_a_refused_adoption_starts_when_a_reload_brings_its_services_name(shared):
+    shared.sql(JOBS.format("jobs") + ADD_JOBS.format("jobs", 1, 5))
+    sections = sink("jobs"), adoption("jobs", "jobs", "jobs")
+    shop = shared.team("shop").write(*sections).deploy()
+    host = shared.team().write(*sections)
+    is_reported = "select adoptions ? 'jobs' from relay.live_relays"
+    with host.running() as process:
+        wait_until(lambda: shared.sql(is_reported) != [(True,)])
+        host.file.write_text(shop.file.read_text())
+        process.send_signal(signal.SIGHUP)
+        wait_until(lambda: shared.sql("select count(finished_at) from jobs") == [(5,)] and not shared.pending())
+        wait_until(lambda: shared.sql(is_reported) == [(True,)])
 
 
 def test_a_relays_setup_adds_no_overlap(shared):
