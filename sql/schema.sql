@@ -2571,19 +2571,25 @@ CREATE FUNCTION relay.refuse_old_registration() RETURNS trigger
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
-  v_sink record;
+  v_taken record;
 begin
-  select s.name, s.service into v_sink from relay.sinks s where s.service is not null and new.sinks ? s.name order by s.name limit 1;
+  select format('sink "%s"', s.name) as title, s.service into v_taken
+    from relay.sinks s
+   where s.service is not null and new.sinks ? s.name
+   union all
+  select format('the name or the table of [adopt.%s]', a.name), o.service
+    from jsonb_each(new.adoptions) as a (name, report)
+    join relay.adoption_owners o on o.name = a.name or o.source_table = a.report ->> 'table'
+   limit 1;
   if found then
     raise exception using errcode = 'object_not_in_prerequisite_state',
-      message = format('sink "%s" belongs to the service "%s": remove or rename it in this file, or upgrade to release 1.23 or later',
-                       v_sink.name, v_sink.service);
+      message = format('%s belongs to the service "%s": correct this file, or upgrade to release 1.23 or later', v_taken.title, v_taken.service);
   end if;
   return new;
 end
 $$;
 
-COMMENT ON FUNCTION relay.refuse_old_registration() IS 'Keeps a relay of an earlier release from serving the sink of a named service.';
+COMMENT ON FUNCTION relay.refuse_old_registration() IS 'Keeps a relay of an earlier release away from the sinks and tables of named services.';
 
 CREATE FUNCTION relay.refuse_old_relay() RETURNS trigger
     LANGUAGE plpgsql
@@ -3879,10 +3885,13 @@ ALTER TABLE relay.actions ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
 
 CREATE TABLE relay.adoption_owners (
     name text NOT NULL,
-    service text NOT NULL
+    service text NOT NULL,
+    source_table text
 );
 
 COMMENT ON TABLE relay.adoption_owners IS 'The adoptions of named services. All others belong to the files that name no service.';
+
+COMMENT ON COLUMN relay.adoption_owners.source_table IS 'The schema and the table that it reads. Null if the file has dropped the adoption.';
 
 CREATE TABLE relay.arrived (
     id bigint NOT NULL,

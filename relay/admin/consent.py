@@ -6,11 +6,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, LiteralString, NamedTuple
 
 from relay.admin.apply_plan import Difference
-from relay.admin.ownership import SEE_SERVICES, NameTaken, OwnedName, Owners, check_table, describe_service, read_owners
+from relay.admin.ownership import SEE_SERVICES, NameTaken, OwnedName, Owners, describe_service
 from relay.admin.routes import Overlap
 from relay.basics.statements import statement
-from relay.config.settings import Settings
-from relay.database.connection import Database
 from relay.database.migrations import FIRST_SERVICES
 from relay.errors import ActionRequired
 
@@ -55,21 +53,9 @@ def _check_feeders_move(query: Query, transfers: Owners) -> None:
         if OwnedName(type_, name) not in transfers:
             raise ActionRequired(
                 f'nothing was applied: {type_} "{name}" writes to sink "{sink}", but would stay with '
-                f"{describe_service(transfers[OwnedName('sink', sink)])}. Copy it into this file too, or have that "
-                f"service remove it first, and {SEE_SERVICES}"
+                f"{describe_service(transfers[OwnedName('sink', sink)])}. Copy it into this file too. If that "
+                f"service has removed an adoption, it must also run relay adopt forget. For the steps, {SEE_SERVICES}"
             )
-
-
-def check_tables(database: Database, settings: Settings) -> None:
-    """Raise `ActionRequired` if an adoption of the file would begin to read another service's table."""
-    if not settings.adopt:
-        return
-    owners = dict(read_owners(database.query, settings.service, with_schedules=False))
-    if owners:
-        # A hand-over makes these the service's own.
-        owners |= {OwnedName("adoption", name): settings.service for name in settings.adopt}
-    for adoption in settings.adopt.values():
-        check_table(database, settings.service, adoption, owners)
 
 
 def describe_overlap(overlap: Overlap) -> str:
@@ -89,6 +75,6 @@ def check_no_old_relays(query: Query, sinks: Sequence[str] = ()) -> None:
     rows = query(statement("admin/services/old_relays"), {"first_version": FIRST_SERVICES, "sinks": list(sinks)})
     if relays := [relay for (relay,) in rows]:
         raise ActionRequired(
-            "a named service cannot get these sinks while relays of an older release run "
+            "a named service cannot be created, or get one of their sinks, while relays of an older release run "
             f"({', '.join(relays[:MAX_NAMED])}): upgrade them to release 1.23 or later"
         )

@@ -72,9 +72,9 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
     params = {"digest": changes.digests[1], "service": settings.service, "relay": own_relay}
     ((applied_at, applied_s, is_last),) = database.query(statement("admin/drift/last_apply"), params)
     replacements = database.query(statement("admin/apply/replaced"), params)
-    is_overdue = bool(replacements) and replacements[0][0] >= ROLLOUT_S
+    is_recent = applied_s is not None and applied_s < ROLLOUT_S
     if changes.transfers:
-        if replacements and not is_overdue:
+        if replacements and is_recent:
             return Drift()
         conflict = (None, describe_owners(changes.transfers))
         return Drift(differences=[conflict], remedy=NAME_CONFLICT_REMEDY, applied_at=applied_at)
@@ -88,7 +88,7 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
         if relay != own_relay
     )
     # Applies record only complete configurations, so a partial configuration may be outdated without a record.
-    is_rollout = (bool(replacements) or is_partial) and applied_s is not None and applied_s < ROLLOUT_S
+    is_rollout = (bool(replacements) or is_partial) and is_recent
     if replacements and is_rollout and _applies_at_start(settings):
         # A host that applies at start runs the new configuration immediately. A relay that starts later with the
         # replaced configuration therefore indicates a revert whose apply was skipped, unless another relay still runs
@@ -97,12 +97,12 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
     # Two services without names remove each other's sinks, which looks like a rollout that never ends.
     missing_sinks = [new.name for old, new in changes.sinks if new and not old]
     misses_sinks = bool(missing_sinks) and not settings.service
-    if misses_sinks and is_overdue:
-        is_overdue = not _were_just_removed(database, missing_sinks)
-    if (is_rollout or (replacements and is_deployed)) and not (misses_sinks and is_overdue):
+    is_long_replaced = bool(replacements) and replacements[0][0] >= ROLLOUT_S
+    is_overdue = misses_sinks and is_long_replaced and not _were_just_removed(database, missing_sinks)
+    if (is_rollout or (replacements and is_deployed)) and not is_overdue:
         return Drift()
     differences = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
-    if misses_sinks and (is_overdue or lacks_sinks):
+    if is_overdue or (misses_sinks and lacks_sinks):
         remedy = NAME_SERVICE
     else:
         remedy = _remedy(settings, is_replaced=bool(replacements), is_partial=is_partial)

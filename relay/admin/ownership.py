@@ -6,15 +6,10 @@ A service is the value of a file's `service` key. None stands for the files with
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Literal, LiteralString, NamedTuple
+from typing import Any, Final, Literal, LiteralString, NamedTuple
 
 from relay.basics.statements import statement
-from relay.database.connection import Database
 from relay.errors import ActionRequired
-
-if TYPE_CHECKING:
-    from relay.config.adoptions import AdoptionSettings
 
 Query = Callable[[LiteralString], Iterable[tuple[Any, ...]]]
 
@@ -82,48 +77,3 @@ class NameTaken(ActionRequired):
 
     def __init__(self, owners: Owners) -> None:
         super().__init__(f"{describe_owners(owners)}. {NAME_CONFLICT_REMEDY}")
-
-
-def claim_adoption(database: Database, service: str | None, adoption: AdoptionSettings) -> None:
-    """Record that an adoption is `service`'s, because it can run without having been applied.
-
-    Raises:
-        NameTaken: the adoption or its sink belongs to another service.
-        ActionRequired: another service reads its table.
-    """
-    owners = read_owners(database.query, service, with_schedules=False)
-    own_name = OwnedName("adoption", adoption.name)
-    names = [own_name, OwnedName("sink", adoption.sink)] if adoption.sink else [own_name]
-    if foreign := {owned: owners[owned] for owned in names if owners.get(owned, service) != service}:
-        raise NameTaken(foreign)
-    if service and own_name not in owners:
-        params = {"name": adoption.name, "service": service}
-        ((owner,),) = database.query(statement("admin/services/claim_adoption"), params)
-        if owner != service:
-            raise NameTaken({own_name: owner})
-    check_table(database, service, adoption, owners)
-
-
-def check_table(database: Database, service: str | None, adoption: AdoptionSettings, owners: Owners) -> None:
-    """Raise `ActionRequired` if the adoption would begin to read a table that another service reads.
-
-    Adoptions that have both read a table go on, also if a hand-over has separated them.
-    """
-    table = ".".join(adoption.adapter.table)
-    readers = _readers_of(database, table) if owners else []
-    if adoption.name in readers:
-        return
-    for reader in readers:
-        owner = owners.get(OwnedName("adoption", reader))
-        if owner != service:
-            raise ActionRequired(
-                f"{table} belongs to {describe_service(owner)}, which reads it with [adopt.{reader}]. Each service "
-                f"would get only some of its rows. Correct the table of [adopt.{adoption.name}]. To hand the table "
-                f"over, {SEE_SERVICES}"
-            )
-
-
-def _readers_of(database: Database, table: str) -> list[str]:
-    with suppress(ActionRequired):  # Manual grants may not cover relay.source_tables, and rows must move regardless.
-        return [name for (name,) in database.query(statement("admin/services/readers"), {"table": table})]
-    return []

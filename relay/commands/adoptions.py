@@ -29,9 +29,9 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
     Raises:
         UsageError: no such adoption is configured.
         ConfigError: the adoption is invalid, or has no `sink`.
-        NameTaken: the adoption or its sink belongs to another service.
+        ActionRequired: the adoption, its sink or its table belongs to another service.
     """
-    from relay.admin.ownership import claim_adoption
+    from relay.admin.adoption_claims import claim_adoption
     from relay.adopt.libraries import table_checks
     from relay.config.adoptions import usable_adoption
     from relay.config.key_paths import nearest

@@ -21,6 +21,7 @@ from relay.runtime.terminal import counted
 if TYPE_CHECKING:
     from relay.admin.apply import HistoryLoss
     from relay.admin.apply_plan import Difference
+    from relay.admin.consent import Consent
     from relay.config.settings import Settings
     from relay.database.connection import Database
 
@@ -101,10 +102,10 @@ def apply(
 
     The command changes only what belongs to the file's service. See: relay docs services
     """
+    from relay.admin import adoption_claims, restore, source_tables
     from relay.admin import apply as apply_admin
-    from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
-    from relay.admin.consent import Consent, check_consent, check_tables
+    from relay.admin.consent import Consent
     from relay.commands.init.setup import set_up_tables, warn_of_missing_steps
 
     consent = Consent(take_ownership, allow_overlap)
@@ -112,10 +113,7 @@ def apply(
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
         changes = difference(database.query, settings)
         _check_not_replaced(database, settings, changes, unless_replaced=unless_replaced)
-        if changes:
-            check_consent(database.query, changes, consent)
-        check_tables(database, settings)
-        _warn_of_other_services(changes)
+        _check_other_services(database, settings, changes, consent)
         if not drop_cutover:
             apply_admin.check_keeps_cutovers(database, settings)
         _check_expressions(database, settings)
@@ -155,6 +153,7 @@ def apply(
             unless_replaced=unless_replaced,
             consent=consent,
         )
+        adoption_claims.record_tables(database, settings)
         rerouted = sum(apply_admin.reroute(database))
         source_tables.note_triggers(database)
         setup_fields = set_up_tables(options, settings) if setup else {}
@@ -197,10 +196,15 @@ def _check_not_replaced(database: Database, settings: Settings, changes: Differe
         print_notice(f"Warning: {error}, so this is a rollback. In startup scripts, use --unless-replaced")
 
 
-def _warn_of_other_services(changes: Difference) -> None:
-    from relay.admin.consent import describe_overlap
+def _check_other_services(database: Database, settings: Settings, changes: Difference, consent: Consent) -> None:
+    """Refuse what would affect another service without consent, and warn of the rest."""
+    from relay.admin.adoption_claims import check_tables
+    from relay.admin.consent import check_consent, describe_overlap
     from relay.admin.ownership import SEE_SERVICES, describe_owners
 
+    if changes:
+        check_consent(database.query, changes, consent)
+    check_tables(database, settings)
     if changes.transfers:
         print_notice(f"Warning: this file takes over from another service: {describe_owners(changes.transfers)}")
     for overlap in changes.overlaps:

@@ -31,8 +31,20 @@ select known.name, o.service, known.name in (select name from used)
 select name, service, true as is_used from relay.adoption_owners
 
 -- name: readers
--- The adoptions with which relays have moved the rows of a table.
-select adoption from relay.source_tables where name = %(table)s and adoption <> '' order by adoption
+-- The adoptions of a table, and whether each is recorded, rather than only reported by a relay without a service.
+select name, bool_or(is_recorded)
+  from (select name, true from relay.adoption_owners where source_table = %(table)s
+         union all
+        select adoption, true from relay.source_tables where name = %(table)s and adoption <> ''
+         union all
+        select a.name, false
+          from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, report)
+         where a.report ->> 'table' = %(table)s and {admin/services/of_relay} is null) as reader (name, is_recorded)
+ group by name
+
+-- name: record_tables
+update relay.adoption_owners o set source_table = (%(tables)s::text[])[array_position(%(names)s::text[], o.name)]
+ where o.service = %(service)s
 
 -- name: feeders
 -- The adoptions and schedules that write to one of these sinks, and belong to the sink's service.
@@ -49,8 +61,8 @@ select 'schedule', c.name, s.name
 
 -- name: claim_adoption
 -- Returns the adoption's owner, which is `service` unless another service was first.
-insert into relay.adoption_owners as o (name, service) values (%(name)s, %(service)s)
-    on conflict (name) do update set service = o.service
+insert into relay.adoption_owners as o (name, service, source_table) values (%(name)s, %(service)s, %(table)s)
+    on conflict (name) do update set source_table = case when o.service = excluded.service then excluded.source_table else o.source_table end
 returning o.service
 
 -- name: write_adoptions

@@ -20,21 +20,27 @@ end
 $$;
 comment on function relay.refuse_old_apply() is 'Keeps the apply of an earlier release from changing what a named service has applied.';
 
--- A relay of a release before 1.23 would serve any sink whose name its file has, and so send another service's messages to its own broker.
--- Each relay registers its sinks before it serves them.
+-- A relay of a release before 1.23 would serve any sink and read any table that its file has, and so send another service's messages to its
+-- own broker. Each relay registers its sinks and adoptions before it uses them.
 create or replace function relay.refuse_old_registration() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
 declare
-  v_sink record;
+  v_taken record;
 begin
-  select s.name, s.service into v_sink from relay.sinks s where s.service is not null and new.sinks ? s.name order by s.name limit 1;
+  select format('sink "%s"', s.name) as title, s.service into v_taken
+    from relay.sinks s
+   where s.service is not null and new.sinks ? s.name
+   union all
+  select format('the name or the table of [adopt.%s]', a.name), o.service
+    from jsonb_each(new.adoptions) as a (name, report)
+    join relay.adoption_owners o on o.name = a.name or o.source_table = a.report ->> 'table'
+   limit 1;
   if found then
     raise exception using errcode = 'object_not_in_prerequisite_state',
-      message = format('sink "%s" belongs to the service "%s": remove or rename it in this file, or upgrade to release 1.23 or later',
-                       v_sink.name, v_sink.service);
+      message = format('%s belongs to the service "%s": correct this file, or upgrade to release 1.23 or later', v_taken.title, v_taken.service);
   end if;
   return new;
 end
 $$;
-comment on function relay.refuse_old_registration() is 'Keeps a relay of an earlier release from serving the sink of a named service.';
+comment on function relay.refuse_old_registration() is 'Keeps a relay of an earlier release away from the sinks and tables of named services.';

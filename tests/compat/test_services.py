@@ -110,3 +110,28 @@ def test_an_earlier_relay_gets_no_message_of_a_named_service(release, database_u
         billing.configure(stream("shop", "shop") | stream("jobs", "billing"), service="billing", routes=[])
         refused = billing.run(TREE, "apply", "--yes", "--take-ownership")
         assert (refused.returncode, refused.stderr) == (1, Facts("older release ... upgrade"))
+
+
+@with_migration
+@pytest.mark.parametrize(("name", "table"), [("jobs", "ours"), ("renamed", "theirs")], ids=["name", "table"])
+def test_an_earlier_relay_runs_no_adoption_of_a_named_service(release, database_url, tmp_path, name, table):
+    if release.schema < 47:
+        pytest.skip("it may move rows before it has registered")
+
+    def bridge(table_name, sink):
+        keys = {"library": "table", "table": table_name, "kind": "kind", "body": "args", "native_workers": "none"}
+        return keys | {"sink": sink}
+
+    shop = deploy(release, database_url, tmp_path, {"shop": {"type": "file"}})
+    for each_table in ("ours", "theirs"):
+        shop.sql(f"create table {each_table} (id bigint primary key, kind text not null, args json not null)")
+        shop.sql(f"insert into {each_table} values (1, 'Note', '[]')")
+    (tmp_path / "billing").mkdir()
+    billing = replace(shop, folder=tmp_path / "billing")
+    billing.configure({"billing": {"type": "file"}}, service="billing", adopt={"jobs": bridge("theirs", "billing")})
+    billing.must(TREE, "apply", "--setup")
+
+    shop.configure({"shop": {"type": "file"}}, adopt={name: bridge(table, "shop")})
+    with shop.relay(release) as relay:
+        wait_until(lambda: relay.server.tail() == Facts(f"[adopt.{name}] belongs to ... billing"), timeout=60)
+    assert shop.sql(f"select count(*) from {table}") == [(1,)]

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from relay.admin.ownership import NameTaken, claim_adoption
+from relay.admin.adoption_claims import claim_adoption
+from relay.admin.ownership import NameTaken
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired

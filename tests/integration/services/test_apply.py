@@ -13,6 +13,7 @@ from relay.admin.routes import RouteRow, new_overlaps
 from tests.harness.command import Command
 from tests.harness.facts import Facts
 from tests.harness.temporary_roles import role
+from tests.integration.adopt.bridge.conftest import running
 from tests.integration.services.conftest import ADD_JOBS, CONFIGURATION, JOBS, adoption, schedule, sink
 from tests.servers.base import autocommit, wait_until
 
@@ -85,6 +86,39 @@ def test_a_table_of_another_service_is_refused_under_any_name(shared, teams):
     with shop.running(), billing.running():
         wait_until(lambda: billing.problems() == Facts("public.jobs belongs to"), timeout=60)
         assert shop.problems() == ""
+
+
+@pytest.mark.parametrize("command", [["apply"], ["cutover", "set", "jobs", "0"]], ids=["applied", "not applied"])
+def test_the_table_of_a_named_service_is_its_own_before_any_row_moves(shared, command):
+    shared.sql(JOBS.format("jobs"))
+    shop = shared.team("shop").write(sink("a")).deploy()
+    shop.write(sink("a"), adoption("jobs", "jobs", "a", is_bridge=False)).relay(*command)
+    others = [shared.team(name).write(sink("b"), adoption("renamed", "jobs", "b")) for name in (None, "billing")]
+    assert [team.refusal() for team in others] == [Facts('public.jobs belongs to ... "shop"')] * 2
+    shop.relay("cutover", "set", "jobs", "0")
+    shop.write(sink("a")).deploy()
+    others[1].deploy()
+
+
+def test_a_running_relay_keeps_the_table_of_a_cutover_that_has_not_started(shared):
+    shared.sql(JOBS.format("jobs"))
+    shop = shared.team().write(sink("a"), adoption("jobs", "jobs", "a", is_bridge=False)).deploy()
+    with shop.running():
+        billing = shared.team("billing").write(sink("b"), adoption("renamed", "jobs", "b"))
+        assert billing.refusal() == Facts("public.jobs belongs to")
+        billing.write(sink("b")).deploy()
+        shop.relay("cutover", "set", "jobs", "10")
+
+
+def test_a_dropped_adoption_keeps_its_table_and_its_sink_until_it_is_forgotten(shared, teams):
+    shop, billing = teams
+    shared.sql(JOBS.format("jobs"))
+    shop.write(sink("a"), sink("b"), adoption("feed", "jobs", "b")).deploy().relay("run", "--drain")
+    shop.write(sink("a"), sink("b")).deploy()
+    assert billing.write(sink("b")).refusal("--take-ownership") == Facts("relay adopt forget")
+    assert billing.write(sink("c"), adoption("mine", "jobs", "c")).refusal() == Facts("relay adopt forget")
+    shop.relay("adopt", "forget", "jobs")
+    billing.write(sink("b"), adoption("mine", "jobs", "b")).deploy("--take-ownership")
 
 
 def test_two_adoptions_of_one_table_can_be_separated(shared):
@@ -276,6 +310,10 @@ def test_manual_grants_keep_working_after_another_team_has_named_its_service(sha
         assert (shop.relay("apply"), shop.problems()) == ("no difference\n", "")
         assert shop.write(sink("jobs"), sink("invoices")).refusal() == Facts('sink "invoices" belongs to')
 
+        shared.sql(f"revoke all on relay.schedules, relay.source_tables from {name}; {ADD_JOBS.format('jobs', 6, 9)}")
+        with running(shop.write(sink("jobs"), adoption("jobs", "jobs", "jobs")).relay, "run"):
+            wait_until(lambda: shared.sql("select count(finished_at) from jobs") == [(9,)], timeout=60)
+
 
 def test_an_operator_can_still_set_the_percentage_of_a_cutover(shared, teams):
     shop, billing = teams
@@ -285,7 +323,9 @@ def test_an_operator_can_still_set_the_percentage_of_a_cutover(shared, teams):
     with role(shared.url, "operator_") as url:
         name = conninfo_to_dict(url)["user"]
         shared.sql(f"grant relay_operator to {name}; grant select on jobs to {name}")
-        Command(url, shop.file.parent)("cutover", "set", "jobs", "0")
+        operator = Command(url, shop.file.parent)
+        operator("cutover", "set", "jobs", "0")
+        assert operator.run("adopt", "forget", "none").stderr == Facts("expected one source table")
     assert shared.sql("select share from relay.cutovers") == [(0,)]
 
 

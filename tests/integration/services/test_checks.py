@@ -104,6 +104,7 @@ def test_another_deployment_does_not_hide_a_revert_whose_apply_was_skipped(share
 def test_the_former_owner_has_the_time_of_a_rollout_to_drop_a_sink(shared, first_command):
     shop = shared.team().write(sink("jobs"), sink("invoices"))
     shop.relay(*first_command)
+    shared.sql(ROLLOUT_IS_OVER)
     shared.team("billing").write(sink("invoices")).deploy("--take-ownership")
     assert shop.problems() == ""
     shared.sql(ROLLOUT_IS_OVER)
@@ -135,6 +136,21 @@ def test_the_time_of_a_rollout_counts_from_the_removal_of_the_sink(shared):
     assert oldest.problems() == ""
     shared.sql(ROLLOUT_IS_OVER)
     assert oldest.problems() == Facts("sink old is missing ... service =")
+
+
+def test_an_older_file_also_has_the_time_of_a_rollout_after_a_hand_over(shared):
+    oldest = shared.team().write(sink("jobs"), sink("invoices")).deploy()
+    shared.team().write(sink("jobs", max_attempts=3), sink("invoices")).deploy()
+    shared.sql(ROLLOUT_IS_OVER)
+    shared.team("billing").write(sink("invoices")).deploy("--take-ownership")
+    assert oldest.problems() == ""
+
+
+def test_a_role_that_may_not_read_the_audit_log_is_told_of_its_missing_sink(shared):
+    shop = shared.team().write(sink("jobs")).deploy()
+    shared.team().write(sink("invoices")).deploy()
+    shared.sql(ROLLOUT_IS_OVER + "; alter table relay.audit rename to hidden")
+    assert shop.problems() == Facts("sink jobs is missing ... service =")
 
 
 def test_a_check_of_all_services_finds_one_without_a_relay(shared, teams):
