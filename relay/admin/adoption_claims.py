@@ -71,7 +71,7 @@ def _table_of(adoption: AdoptionSettings) -> str:
 
 def _read_readers(database: Database, adoption: AdoptionSettings) -> dict[str, bool]:
     """Return the names of all adoptions of this adoption's table, and whether the database has recorded each."""
-    with suppress(ActionRequired):  # Manual grants may not cover relay.source_tables, and rows must move regardless.
+    with suppress(ActionRequired):  # Manual grants may not cover these tables, and rows must move regardless.
         return dict(database.query(statement("admin/services/readers"), {"table": _table_of(adoption)}))
     return {}
 

@@ -26,9 +26,17 @@ with used as (
 select known.name, o.service, known.name in (select name from used)
   from known left join relay.adoption_owners o using (name)
 
+-- name: privileges
+select has_table_privilege('relay.adoption_owners', 'select'), has_table_privilege('relay.source_tables', 'select')
+
 -- name: named_adoptions
--- Every role may read this, so that another team's choice of a name needs no new grant in a deployment without one.
 select name, service, true as is_used from relay.adoption_owners
+
+-- name: adoptions_of_named_sinks
+-- Those of `named_adoptions` that have moved rows to a sink. An adoption and its sink have the same service.
+select t.adoption, s.service, true as is_used
+  from relay.source_tables t join relay.sinks s on s.name = t.sink
+ where t.adoption <> '' and s.service is not null
 
 -- name: readers
 -- The adoptions of a table, and whether each is recorded, rather than only reported by a relay without a service.

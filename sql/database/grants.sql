@@ -109,7 +109,7 @@ begin
                     positions, failures)
          on relay.history_batches to %1$I;
       grant select (name, cron, timezone, kind, next_tick, last_tick, error, service) on relay.schedules to %1$I;
-      grant select on relay.schedule_pauses, relay.source_tables, relay.triggered_tables to %1$I;
+      grant select on relay.schedule_pauses, relay.source_tables, relay.triggered_tables, relay.adoption_owners to %1$I;
       grant execute on function relay.like_of to %1$I;
     $viewer$, v_role);
   end loop;
@@ -146,7 +146,5 @@ begin
   end if;
   revoke usage on sequence relay.outbox_id_seq from public;
   grant select on sequence relay.listeners, relay.notify_budget to public;
-  -- Roles with manual grants must know which adoptions are another service's.
-  grant select on relay.adoption_owners to public;
 end
 $grants$

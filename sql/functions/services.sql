@@ -30,12 +30,13 @@ declare
 begin
   select format('sink "%s"', s.name) as title, s.service into v_taken
     from relay.sinks s
-   where s.service is not null and new.sinks ? s.name
-   union all
-  select format('the name or the table of [adopt.%s]', a.name), o.service
-    from jsonb_each(new.adoptions) as a (name, report)
-    join relay.adoption_owners o on o.name = a.name or o.source_table = a.report ->> 'table'
-   limit 1;
+   where s.service is not null and new.sinks ? s.name;
+  -- Manual grants may not cover this table.
+  if not found and has_table_privilege('relay.adoption_owners', 'select') then
+    select format('the name or the table of [adopt.%s]', a.name) as title, o.service into v_taken
+      from jsonb_each(new.adoptions) as a (name, report)
+      join relay.adoption_owners o on o.name = a.name or o.source_table = a.report ->> 'table';
+  end if;
   if found then
     raise exception using errcode = 'object_not_in_prerequisite_state',
       message = format('%s belongs to the service "%s": correct this file, or upgrade to release 1.23 or later', v_taken.title, v_taken.service);

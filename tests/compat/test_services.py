@@ -3,10 +3,12 @@
 from dataclasses import replace
 
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 from tests.compat.deployment import copies, deploy, in_stream
 from tests.compat.releases import TREE, with_migration
 from tests.harness.facts import Facts
+from tests.harness.temporary_roles import role
 from tests.servers.base import wait_until
 
 CONFIGURATION = """
@@ -135,3 +137,20 @@ def test_an_earlier_relay_runs_no_adoption_of_a_named_service(release, database_
     with shop.relay(release) as relay:
         wait_until(lambda: relay.server.tail() == Facts(f"[adopt.{name}] belongs to ... billing"), timeout=60)
     assert shop.sql(f"select count(*) from {table}") == [(1,)]
+
+
+@with_migration
+def test_an_earlier_relay_with_manual_grants_keeps_running(release, database_url, tmp_path):
+    shop = deploy(release, database_url, tmp_path, {"shop": {"type": "file"}})
+    if release.schema == 2:
+        pytest.skip("its commands do not start on a later schema")
+    with role(database_url, "shop_") as url:
+        name = conninfo_to_dict(url)["user"]
+        shop.sql(f"""
+            grant usage on schema relay to {name};
+            grant all on all tables in schema relay to {name};
+            grant all on all sequences in schema relay to {name}""")
+        shop.must(TREE, "migrate")
+        shop.sql(f"grant execute on all functions in schema relay to {name}")
+        with replace(shop, url=url).relay(release):
+            wait_until(lambda: shop.count("live_relays"), timeout=60)

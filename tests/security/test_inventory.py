@@ -29,8 +29,8 @@ PUBLIC_MAY_CALL = {
     "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text,"
     "timestamp with time zone,text,interval)",
 }
-PUBLIC_MAY_READ = ("adoption_owners", "listeners", "notify_budget")
-"""The first has only names. Inserts read the others, which tell what any role can see by listening too."""
+PUBLIC_MAY_READ = ("listeners", "notify_budget")
+"""Inserts read them. They tell whether relays listen and writers notify, which any role can see by listening too."""
 WRITERS_MAY_ATTACH = {"relay.capture()", "relay.accept_debezium()", "relay.shadow_job()", "relay.wake_adoption()"}
 WRITERS_MAY_CALL = {
     "relay.cancel(text,text)",
@@ -58,7 +58,7 @@ WRITERS_COLUMNS = {
 }  # fmt: skip
 VIEWERS_TABLES = {
     "migrations", "sinks", "routes", "handovers", "claims", "stuck_keys", "destinations", "holds", "paces",
-    "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions",
+    "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions", "adoption_owners",
     "cutover_samples", "running_jobs", "schedule_pauses", "source_tables", "triggered_tables",
 }  # fmt: skip
 
