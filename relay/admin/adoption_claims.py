@@ -87,5 +87,6 @@ def _check_table(service: str | None, adoption: AdoptionSettings, readers: dict[
             raise ActionRequired(
                 f"{table} belongs to {describe_service(owner)}, with [adopt.{reader}]. Each service would get only "
                 f"some of its rows. Correct the table of [adopt.{adoption.name}]. If that service has removed its "
-                f"adoption, it can release the table with relay adopt forget. To hand an adoption over, {SEE_SERVICES}"
+                "adoption, it releases the table with its next apply and with relay adopt forget. To hand an adoption "
+                f"over, {SEE_SERVICES}"
             )

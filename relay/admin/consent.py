@@ -41,7 +41,8 @@ def check_consent(query: Query, changes: Difference, consent: Consent) -> None:
             f"once, and {SEE_SERVICES}"
         )
     if changes.service:
-        check_no_old_relays(query, [new.name for _, new in changes.sinks if new])
+        sinks = [new.name for _, new in changes.sinks if new]
+        check_no_old_relays(query, sinks, is_hand_over=bool(changes.transfers))
 
 
 def _check_feeders_move(query: Query, transfers: Owners) -> None:
@@ -66,15 +67,15 @@ def describe_overlap(overlap: Overlap) -> str:
     )
 
 
-def check_no_old_relays(query: Query, sinks: Sequence[str] = ()) -> None:
+def check_no_old_relays(query: Query, sinks: Sequence[str] = (), *, is_hand_over: bool = False) -> None:
     """Raise `ActionRequired` if a named service must wait for an upgrade of the running relays.
 
-    The first one waits for all of them, because their deployments' next apply would fail. Later, it waits for those
-    that have one of `sinks`, because the database would refuse their registration.
+    The first one waits for all of them, because their deployments' next apply would fail. So does a hand-over, because
+    they would keep what was handed over. Any other change waits for those that have one of `sinks`.
     """
-    rows = query(statement("admin/services/old_relays"), {"first_version": FIRST_SERVICES, "sinks": list(sinks)})
-    if relays := [relay for (relay,) in rows]:
+    params = {"first_version": FIRST_SERVICES, "sinks": list(sinks), "is_hand_over": is_hand_over}
+    if relays := [relay for (relay,) in query(statement("admin/services/old_relays"), params)]:
         raise ActionRequired(
-            "a named service cannot be created, or get one of their sinks, while relays of an older release run "
+            "a named service cannot be created, or get a name that they may use, while relays of an older release run "
             f"({', '.join(relays[:MAX_NAMED])}): upgrade them to release 1.23 or later"
         )

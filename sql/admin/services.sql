@@ -82,12 +82,13 @@ select * from unnest(%(name)s::text[], %(service)s::text[])
 delete from relay.adoption_owners where name = any(%(name)s)
 
 -- name: old_relays
--- The versions and hosts of the running relays that do not know about services. If the database has a named service already, only those
--- that have one of `sinks`. `relay init` asks before it migrates, so to_jsonb reads a column that may not exist yet.
+-- The versions and hosts of the running relays that do not know about services. If the database has a named service already, and this
+-- is no hand-over, only those that have one of `sinks`. `relay init` asks before it migrates, so to_jsonb reads a column that may not exist yet.
 select distinct format('%%s on %%s', coalesce(r.version, 'an early release'), coalesce(r.host, r.worker))
   from relay.live_relays r
  where coalesce(r.schema_version, 0) < %(first_version)s
-   and (r.sinks ?| %(sinks)s::text[] or not exists (select from relay.sinks s where to_jsonb(s) ->> 'service' is not null))
+   and (%(is_hand_over)s or r.sinks ?| %(sinks)s::text[]
+        or not exists (select from relay.sinks s where to_jsonb(s) ->> 'service' is not null))
  order by 1
 
 -- name: mark_replaced

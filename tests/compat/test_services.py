@@ -106,12 +106,17 @@ def test_an_earlier_relay_gets_no_message_of_a_named_service(release, database_u
         assert not relay.ready()
     assert (redis_client.xlen("shop"), shop.count("outbox")) == (0, 1)
 
-    shop.configure(stream("shop", "shop"))
+    feed = {"feed": {"library": "table", "table": "feed", "kind": "kind", "native_workers": "none"}}
+    shop.configure(stream("shop", "shop") | stream("new", "new"))
     with shop.relay(release):
         wait_until(lambda: shop.count("live_relays"), timeout=60)
-        billing.configure(stream("shop", "shop") | stream("jobs", "billing"), service="billing", routes=[])
-        refused = billing.run(TREE, "apply", "--yes", "--take-ownership")
-        assert (refused.returncode, refused.stderr) == (1, Facts("older release ... upgrade"))
+        shop.sql("insert into relay.source_tables (name, adoption) values ('public.feed', 'feed')")
+        for sinks, sections in ((stream("shop", "shop"), {}), (stream("new", "new"), {}), ({}, {"adopt": feed})):
+            billing.configure(sinks | stream("jobs", "billing"), service="billing", routes=[], **sections)
+            refused = billing.run(TREE, "apply", "--yes", "--take-ownership")
+            assert (refused.returncode, refused.stderr) == (1, Facts("older release ... upgrade"))
+        billing.configure(stream("unused", "unused") | stream("jobs", "billing"), service="billing", routes=[])
+        billing.must(TREE, "apply")
 
 
 @with_migration

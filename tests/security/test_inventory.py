@@ -58,8 +58,8 @@ WRITERS_COLUMNS = {
 }  # fmt: skip
 VIEWERS_TABLES = {
     "migrations", "sinks", "routes", "handovers", "claims", "stuck_keys", "destinations", "holds", "paces",
-    "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions", "adoption_owners",
-    "cutover_samples", "running_jobs", "schedule_pauses", "source_tables", "triggered_tables",
+    "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions",
+    "cutover_samples", "running_jobs", "schedule_pauses", "source_tables", "triggered_tables", "adoption_owners",
 }  # fmt: skip
 
 
