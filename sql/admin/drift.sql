@@ -16,8 +16,9 @@ select exists (select from relay.live_relays r
                   and r.started_at < (select max(replaced_at) from relay.configurations where service is not distinct from %(service)s))
 
 -- name: are_recent_changes
--- Whether the audit log has each of these lines of `Difference.summary` from the last seconds.
-select bool_and(exists (select from relay.audit a
+-- Whether the audit log has each of these lines of `Difference.summary` from the last seconds. Only its end is read, because `at` has no
+-- index.
+select bool_and(exists (select from (select at, filter from relay.audit order by id desc limit 1000) a
                          where a.at > now() - make_interval(secs => %(seconds)s) and a.filter -> 'changes' ? change))
   from unnest(%(changes)s::text[]) as change
 

@@ -8,7 +8,7 @@ import pytest
 from relay.database.connection import Database
 from relay.database.migrations import Migration, migrations, newest_version, script
 from tests.compat.deployment import Deployment
-from tests.compat.releases import BEFORE_LOCK_ORDER, LOCKED, TREE, install
+from tests.compat.releases import BEFORE_LOCK_ORDER, LOCKED, MIGRATED, TREE, install
 from tests.servers.base import autocommit, wait_until
 from tests.servers.proxy import FaultProxy
 
@@ -74,7 +74,9 @@ def test_an_upgrade_gets_its_locks_at_the_first_attempt(upgrades, sinks, databas
     deployment.sql(BRIDGED_BACKLOG)
     deployment.configure(sinks | {"bridged": sinks["plain"]}, adopt={"jobs": ADOPTION})
     with busy_relays(deployment, [release] * 2, SLOW_TRANSFERS):
-        files = migrations()[BEFORE_LOCK_ORDER:]
+        # Our grants need a later schema than the one with the lock order, which blocks nobody.
+        deployment.must(install(MIGRATED), "migrate")
+        files = migrations()[install(MIGRATED).schema :]
         for version in range(newest_version() + 1, newest_version() + 1 + upgrades):
             files.append(Migration(version, "later", f"alter table relay.outbox add column later_{version} integer;"))
         for file in files:

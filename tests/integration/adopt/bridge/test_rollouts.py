@@ -315,7 +315,7 @@ def test_a_relay_is_starting_until_it_has_tried_each_table_that_another_relay_re
     settings, trials = load(team.file, {"RELAY_DATABASE_URL": team.url}), {"jobs": True, "mails": None}
     with closing(Database(team.url)) as database:
         context = SimpleNamespace(maintenance=database, settings=settings, relay_name="new")
-        readiness = TableReadiness(context, SimpleNamespace(trials=trials.copy), ())
+        readiness = TableReadiness(context, SimpleNamespace(trials=trials.copy, foreign_names=set), ())
         readiness.run()
     assert readiness.state() == STARTING
     trials["mails"] = True
