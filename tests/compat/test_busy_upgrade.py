@@ -74,7 +74,7 @@ def test_an_upgrade_gets_its_locks_at_the_first_attempt(upgrades, sinks, databas
     deployment.sql(BRIDGED_BACKLOG)
     deployment.configure(sinks | {"bridged": sinks["plain"]}, adopt={"jobs": ADOPTION})
     with busy_relays(deployment, [release] * 2, SLOW_TRANSFERS):
-        # Our grants need a later schema than the one with the lock order, which blocks nobody.
+        # Each script ends with our grants, which need our newest tables. An earlier release therefore migrates first.
         deployment.must(install(MIGRATED), "migrate")
         files = migrations()[install(MIGRATED).schema :]
         for version in range(newest_version() + 1, newest_version() + 1 + upgrades):
