@@ -278,6 +278,9 @@ def test_commands_keep_their_exit_codes_and_json_fields(release, before_and_afte
         ((dead,),) = deployment.sql("select min(id) from relay.dead")
         if release.schema >= 20:  # `status` shows a rate only shortly after its last use.
             deployment.sql("update relay.paces set tokens_at = now() + interval '1 hour'")
+        if deployment.sql("select to_regclass('relay.cutover_samples')") != [(None,)]:
+            # A rate counts from a sample once that is a minute old, which might happen between the two versions.
+            deployment.sql("update relay.cutover_samples set at = at - interval '2 minutes'")
         for line in of_release(COMMANDS, release):
             done = deployment.run(version, *line.format(dead=dead).split())
             assert done.stdout or "--json" not in line, f"{line}: {done.stderr}"

@@ -165,6 +165,13 @@ def test_a_check_of_all_services_finds_one_without_a_relay(shared, teams):
         assert (monitor.problems("--sink", "jobs"), shop.problems()) == ("", "")
 
 
+def test_a_message_for_an_unknown_sink_is_not_blamed_on_a_missing_relay(shared):
+    with shared.team("shop").write(sink("jobs")).deploy().running():
+        shared.sql("insert into relay.outbox (sink, kind, payload) values ('typo', 'Note', '[]')")
+        problems = shared.team().problems()
+    assert (problems, problems.count("\n")) == (Facts("typo"), 1)
+
+
 def test_the_former_owners_relay_is_ready_without_the_table_that_was_handed_over(shared):
     shared.sql(JOBS.format("jobs") + JOBS.format("invoices"))
     moves = sink("invoices"), adoption("invoices", "invoices", "invoices")
