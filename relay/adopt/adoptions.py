@@ -212,7 +212,8 @@ class Adoptions:
 
         An adoption with another service's name is left out, because its report would fail that service's checks.
         """
-        own_movers = {name: mover for name, mover in self._movers.items() if not mover.ownership.is_foreign}
+        foreign_names = self.foreign_names()
+        own_movers = {name: mover for name, mover in self._movers.items() if name not in foreign_names}
         invalid_adoptions = {
             name: {"waits": "; ".join(problems), "has_failed": True} for name, problems in self._config_problems.items()
         }
