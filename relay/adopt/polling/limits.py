@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Mapping
 from typing import Any, Final
 from uuid import uuid4
 
 from relay.adopt.jobs import Content
+from relay.adopt.polling.header_numbers import exact_json
 from relay.config.settings import SinkSettings
 from sinks.base import Message, Unsendable, read_headers
 
@@ -60,5 +60,5 @@ def message_of(content: Content, headers: Mapping[str, Any]) -> Message:
     """Return the message that a sink would get for a job, with a made-up id and time."""
     payload = None if content.payload is None else content.payload.encode("utf-8", "replace")
     if not _UNCHANGED_BY_JSON.issuperset(map(type, headers.values())):
-        headers = read_headers(json.dumps(headers))
+        headers = read_headers(exact_json(headers))
     return Message(0, content.kind, content.key, payload, content.body, headers, _PLACEHOLDER_ID, 1, 0)

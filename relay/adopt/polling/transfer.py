@@ -12,9 +12,10 @@ import psycopg
 from psycopg import errors as pg
 from psycopg.sql import SQL, Composable, Composed
 
-from relay.adopt.jobs import Job
+from relay.adopt.jobs import Content, Job
 from relay.adopt.libraries.table_locks import is_partitioned_by_id, write_lock_script
 from relay.adopt.polling.conversion import Move, MoveMode, message_headers, plan_move, skip
+from relay.adopt.polling.header_numbers import exact_json, has_fraction
 from relay.adopt.polling.limits import SinkLimits
 from relay.adopt.polling.reading import SkippedJob, jobs_of, read_rows, take_params, with_byte_limit
 from relay.adopt.polling.rows import UNREAD, MessageIds, RowMetadata, read_metadata, save_statement, saved_columns
@@ -263,7 +264,7 @@ class Transfer:
         # One JSON text is several times as quick to build as an array for each column.
         rows = [
             (
-                content.kind, content.key, message_headers(adoption, job, content), hex_id, job.run_at,
+                content.kind, content.key, _headers_value(adoption, job, content), hex_id, job.run_at,
                 min(max(job.attempts, 0), MAX_ATTEMPTS), job.max_attempts, adapter.priority_of(job), created_at,
             )
             for job, content, hex_id, created_at in moves
@@ -339,6 +340,14 @@ class Transfer:
             text: Any = compose().as_string(conn)
             self._statements[key] = SQL(text)
         return self._statements[key]
+
+
+def _headers_value(adoption: AdoptionSettings, job: Job, content: Content) -> dict[str, Any] | str:
+    """Return a message's headers for the statement `insert`: as JSON text if `json.dumps` would change a number."""
+    headers = message_headers(adoption, job, content)
+    if job.headers and has_fraction(job.headers):
+        return exact_json(headers)
+    return headers
 
 
 def _refuse_routes_to(conn: psycopg.Connection[Any], sinks: Sequence[str], moves: Sequence[Move]) -> None:

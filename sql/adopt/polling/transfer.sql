@@ -66,8 +66,8 @@ select exists (select from (
       and (%(share)s = 100 or relay.bucket_of(s.key, s.id, null) < %(share)s))
 
 -- name: insert
--- Inserts the messages in order. `rows` holds a JSON array for each message, without its payload or body. A job keeps its attempt
--- count. If its own limit is missing or used up, it gets the sink's max_attempts as additional attempts.
+-- Inserts the messages in order. `rows` holds a JSON array for each message, without its payload or body. Its headers are
+-- an object, or the text of one.
 -- During a cut-over, the batch is recorded in relay.moves, and each message stores its native row. The native rows are looked up
 -- in a JSON object, because a join could get a quadratic plan.
 with saved as materialized (
@@ -85,9 +85,10 @@ with saved as materialized (
          m.priority, coalesce(m.created_at::timestamptz, clock_timestamp()), ((select jobs from saved) ->> m.native_id)::json
     from rows from (jsonb_array_elements(%(rows)s::text::jsonb), unnest(%(payload)b::text[]), unnest(%(body)b::bytea[]))
            with ordinality as given (r, payload, body, nth)
+   cross join lateral (select case when jsonb_typeof(r -> 2) = 'string' then (r ->> 2)::jsonb else r -> 2 end) as h (headers)
    cross join lateral (
-         select r ->> 0, r ->> 1, r -> 2, (r ->> 3)::uuid, r ->> 4, (r ->> 5)::integer, (r ->> 6)::integer, r ->> 7, r ->> 8,
-                r -> 2 ->> 'native_id'
+         select r ->> 0, r ->> 1, h.headers, (r ->> 3)::uuid, r ->> 4, (r ->> 5)::integer, (r ->> 6)::integer, r ->> 7, r ->> 8,
+                h.headers ->> 'native_id'
          ) as m (kind, key, headers, message_id, run_at, attempts, max_attempts, priority, created_at, native_id)
    order by given.nth
   returning id, message_id, sink, headers ->> 'native_id' as native_id

@@ -1,0 +1,33 @@
+"""Serializes a job's headers without changing their numbers. `json.dumps` would turn 1.10 into 1.1."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from sinks.base import Number
+from sinks.wire import digits_kept
+
+
+def has_fraction(headers: Mapping[str, Any]) -> bool:
+    """Return whether the headers contain a number with a fraction or an exponent, at any depth."""
+    values = list(headers.values())
+    while values:
+        value = values.pop()
+        if isinstance(value, Number):
+            return True
+        if isinstance(value, dict):
+            values.extend(value.values())
+        elif isinstance(value, list):
+            values.extend(value)
+    return False
+
+
+def exact_json(headers: Mapping[str, Any]) -> str:
+    """Return the headers as JSON in ASCII, with the original digits of each number."""
+    try:
+        return digits_kept(headers, ascii_only=True)
+    except (RecursionError, ValueError):
+        # Such headers are too deep or contain NaN, so their message is refused later, with the reason.
+        return json.dumps(headers)
