@@ -3039,7 +3039,7 @@ COMMENT ON FUNCTION relay.run_schedule(name text, tick text, OUT outcome text, O
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 49$$;
+    AS $$select 50$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -4550,6 +4550,20 @@ CREATE VIEW relay.live_relays AS
 
 COMMENT ON VIEW relay.live_relays IS 'Relay processes that run now.';
 
+CREATE TABLE relay.message_id_styles (
+    source_table text NOT NULL,
+    hashes_row boolean NOT NULL,
+    moves_in_sql boolean NOT NULL
+);
+
+COMMENT ON TABLE relay.message_id_styles IS 'How each custom table last got its message ids. Unlike relay.source_tables, this outlasts relay adopt forget.';
+
+COMMENT ON COLUMN relay.message_id_styles.source_table IS 'The schema and the table.';
+
+COMMENT ON COLUMN relay.message_id_styles.hashes_row IS 'Whether message_id is the hash of the whole row that relay init writes.';
+
+COMMENT ON COLUMN relay.message_id_styles.moves_in_sql IS 'Whether message_id selects the SQL path.';
+
 CREATE VIEW relay.messages AS
  SELECT ctid AS place,
     id,
@@ -5157,6 +5171,9 @@ ALTER TABLE ONLY relay.history_batches
 
 ALTER TABLE ONLY relay.holds
     ADD CONSTRAINT holds_pkey PRIMARY KEY (id);
+
+ALTER TABLE ONLY relay.message_id_styles
+    ADD CONSTRAINT message_id_styles_pkey PRIMARY KEY (source_table);
 
 ALTER TABLE ONLY relay.migrations
     ADD CONSTRAINT migrations_pkey PRIMARY KEY (version);

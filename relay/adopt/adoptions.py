@@ -52,6 +52,7 @@ class Adoptions:
         floors: returns the parameters of `sql/maintenance/floors.sql`.
         health: returns the state of a sink by its name.
         service: returns the relay's service.
+        count_rows: `Metrics.moved`, which is called after each batch.
     """
 
     def __init__(
@@ -64,6 +65,7 @@ class Adoptions:
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
         health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
         service: Callable[[], str | None] = lambda: None,
+        count_rows: Callable[[str, int, int], None] = lambda *_: None,
     ) -> None:
         self._config_problems = settings.broken_adoptions
         self._served_invalid_names = [
@@ -87,6 +89,7 @@ class Adoptions:
                 health=health,
                 floors=floors,
                 service=service,
+                count_rows=count_rows,
             )
             for name, adoption in settings.adopt.items()
             if not only or adoption.sink in only

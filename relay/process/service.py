@@ -149,6 +149,7 @@ class Service:
             floors,
             health_of_sink,
             service=lambda: self._supervisor.settings.service,
+            count_rows=context.metrics.moved,
         )
         self._table_readiness = TableReadiness(context, self._adoptions, only)
         self._shutdown = self._context.shutdown

@@ -88,6 +88,12 @@ class Metrics:
             "counts as 1.",
             sink,
         )
+        self._moved_rows = counter(
+            "relay_moved_rows",
+            "Rows that have moved from an adopted table to the outbox, by `path`: `sql` if they have not left "
+            "PostgreSQL, and otherwise `python`.",
+            ["adoption", "path"],
+        )
         self.observers: dict[str, SourceObserver] = {}
         """The observer of each sink that has consumed a broker, by sink name."""
         self._steps = {
@@ -216,6 +222,11 @@ class Metrics:
     def expired(self, sink: str, messages: int) -> None:
         """Count messages that expired without being claimed. `settled` counts the claimed messages that expired."""
         self._messages.labels(sink, "expired").inc(messages)
+
+    def moved(self, adoption: str, rows: int, rows_in_sql: int) -> None:
+        """Count the rows of an adoption's batch, of which `rows_in_sql` have taken the SQL path."""
+        self._moved_rows.labels(adoption, "sql").inc(rows_in_sql)
+        self._moved_rows.labels(adoption, "python").inc(rows - rows_in_sql)
 
     def delivered(self) -> int:
         """Return the number of messages that this process has delivered to all sinks, without those that it found to be

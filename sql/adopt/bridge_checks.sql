@@ -104,6 +104,9 @@ length(convert_from({value}, 'UTF8')) < 0
 -- name: is_no_jid
 ({value}) !~ {pattern}
 
+-- name: is_no_uuid
+replace(({value})::text collate "C", '-', '') !~ '^[0-9a-fA-F]{{32}}$'
+
 -- name: is_in_future
 ({value}) > now() + interval '1 min'
 

@@ -110,6 +110,7 @@ begin
          on relay.history_batches to %1$I;
       grant select (name, cron, timezone, kind, next_tick, last_tick, error, service) on relay.schedules to %1$I;
       grant select on relay.schedule_pauses, relay.source_tables, relay.triggered_tables, relay.adoption_owners to %1$I;
+      grant select on relay.message_id_styles to %1$I;
       grant execute on function relay.like_of to %1$I;
     $viewer$, v_role);
   end loop;

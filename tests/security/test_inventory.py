@@ -60,6 +60,7 @@ VIEWERS_TABLES = {
     "migrations", "sinks", "routes", "handovers", "claims", "stuck_keys", "destinations", "holds", "paces",
     "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions",
     "cutover_samples", "running_jobs", "schedule_pauses", "source_tables", "triggered_tables", "adoption_owners",
+    "message_id_styles",
 }  # fmt: skip
 
 

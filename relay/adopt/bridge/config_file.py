@@ -51,18 +51,24 @@ class ConfigFile:
 
     def former_name(self, table: tuple[str, str]) -> str | None:
         """Return the name of the table's adoption in a file that is being overwritten, and that may be invalid."""
+        return next(iter(self.former_sections(table)), None)
+
+    def former_sections(self, table: tuple[str, str]) -> dict[str, Mapping[str, Any]]:
+        """Return the settings of the table's adoptions in a file that is being overwritten, by their names."""
+        sections = {}
         with suppress(AttributeError):
             for name, keys in read_settings(self.path).get("adopt", {}).items():
                 if (keys.get("schema", "public"), keys.get("table")) == table:
-                    return str(name)
-        return None
+                    sections[str(name)] = keys
+        return sections
 
     def with_bridge(self, draft: BridgeDraft, name: str, sink: str, *, migrates: bool = False) -> str:
         """Return the file's text with a new bridge, or a new migration of a custom table."""
         schema, table = draft.relation
         location = {**({} if schema == "public" else {"schema": schema}), "table": table}
         keys: dict[str, Any] = {"library": "table", **location, "sink": sink, "native_workers": "none"}
-        keys |= {key: draft.keys[key] for key in KEY_ORDER if key in draft.keys} | draft.keys
+        drafted = draft.written_keys
+        keys |= {key: drafted[key] for key in KEY_ORDER if key in drafted} | drafted
         if keys.get("waiting") == []:
             keys["waiting"] = {"sql": "false"}  # The other facts can be shown while this one is unknown.
         if migrates:

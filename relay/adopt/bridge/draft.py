@@ -11,6 +11,8 @@ import psycopg
 
 from relay.adopt.bridge import kafka_parts
 from relay.adopt.bridge.checks.trial import Trial
+from relay.adopt.bridge.message_id import IdChoice, choose_message_id, join_message_id, split_message_id
+from relay.adopt.id_styles import IdStyle
 from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.sample import Sample
 from relay.adopt.jobs import Parsed, parse
@@ -92,6 +94,14 @@ class BridgeDraft(Draft):
         """True if `done` is only a placeholder that lets the other facts be checked. It must never be installed."""
         self.warning: str | None = None
         """A reason not to bridge this table at all."""
+        self.former_id_style: IdStyle | None = None
+        """The style that a new section must have; None if it may have the fastest one."""
+        self._id_choice = IdChoice()
+
+    @property
+    def written_keys(self) -> dict[str, Any]:
+        """The adoption's settings for the file. Their `message_id` has more than that of `keys`."""
+        return join_message_id(self, self._id_choice)
 
     def infer(self, key: object = None) -> None:
         """Propose all settings. The order depends on `key`. Raises `ActionRequired` if the table cannot be bridged."""
@@ -119,6 +129,7 @@ class BridgeDraft(Draft):
 
     def start_from_file(self, keys: Mapping[str, Any]) -> None:
         """Take the settings of an existing bridge. Nothing is inferred again, because the rows have changed."""
+        keys, self._id_choice = split_message_id(keys)
         self.keys, self.file_keys = dict(keys), deepcopy(dict(keys))
         # The sink's order is stored in the database, where only `relay apply` changes it.
         self.answered = {*keys, "done", "order", "sink.topic", "sink.order"} - {*STATE_LISTS, "left_behind"}
@@ -235,6 +246,8 @@ class BridgeDraft(Draft):
             self.guesses.pop("headers", None)
         if changed and "left_behind" not in self.answered:
             self._draft_left_behind(before)
+        if self.file_keys is None:
+            self._id_choice = choose_message_id(self, self.trial, self.former_id_style)
 
     def _drop_contradicted_states(self, before: Self) -> None:
         """Keep sent and waiting rows from counting as running, because a running row blocks its key."""

@@ -15,12 +15,14 @@ from relay.adopt.bridge.config_file import ConfigFile
 from relay.adopt.bridge.draft import SINK_PREFIX, BridgeDraft
 from relay.adopt.bridge.facts import DONE, ROWS, Fact
 from relay.adopt.bridge.install import OwnerNeeded, table_steps
-from relay.adopt.bridge.names import Names, choose_names
+from relay.adopt.bridge.message_id import parse_message_id
+from relay.adopt.bridge.names import Names, choose_names, read_known_names
 from relay.adopt.bridge.new_sink import sink_for_library, with_answers, with_readable_codec
 from relay.adopt.bridge.poller_sql import without_outer_quotes
 from relay.adopt.bridge.request import Request
 from relay.adopt.bridge.service import read_all_owners
 from relay.adopt.cutover.stages import runs_as_bridge
+from relay.adopt.id_styles import PLAIN, IdStyle, recorded_style, was_forgotten
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation
 from relay.adopt.planning.toml_text import escaped
@@ -122,6 +124,7 @@ def _new_table(
     database: Database, file: ConfigFile, names: Names, table: Relation, sink: Mapping[str, Any], request: Request
 ) -> TableProposal:
     draft = BridgeDraft(database, table, sink, owns_sink=not request.sink_name)
+    draft.former_id_style = _former_id_style(database, file, table) or (PLAIN if request.migrates else None)
     # The inference depends on the sink's format.
     for setting, value in request.answers.items():
         if setting.startswith(SINK_PREFIX):
@@ -142,6 +145,16 @@ def _new_table(
         return file.with_bridge(version, names.adoption, sink_name, migrates=request.migrates)
 
     return _with_options(TableProposal(names.adoption, names, file, draft, text_of), request, request.answers)
+
+
+def _former_id_style(database: Database, file: ConfigFile, table: Relation) -> IdStyle | None:
+    """Return how the table has got its message ids; None if nothing shows that it has been adopted."""
+    for keys in file.former_sections(table).values():
+        return IdStyle.of(parse_message_id(keys.get("message_id")))
+    if style := recorded_style(database, table):
+        return style
+    has_been_read = read_known_names(database, ".".join(table)).previous_adoption or was_forgotten(database, table)
+    return PLAIN if has_been_read else None
 
 
 def _revised_table(
@@ -165,12 +178,17 @@ def _revised_table(
     before.start_from_file(sources.expanded("adopt", name) | options)
 
     def text_of(draft: BridgeDraft) -> str:
-        trees = ({"adopt": {name: escaped(version.keys)}, "sinks": {sink: version.sink}} for version in (before, draft))
+        trees = (
+            {"adopt": {name: escaped(version.written_keys)}, "sinks": {sink: version.sink}}
+            for version in (before, draft)
+        )
         return file.with_changes(sources, *trees)
 
     # An option that repeats the file's text stands for the same value, even if that text refers to a variable.
     repeated = {
-        key: before.keys[key] for key, value in request.answers.items() if value == sources.at("adopt", name, key)
+        key: before.keys.get(key, "")
+        for key, value in request.answers.items()
+        if value == sources.at("adopt", name, key)
     }
     proposal = TableProposal(name, None, file, before, text_of)
     return _with_options(proposal, request, {**address, **request.answers, **repeated})

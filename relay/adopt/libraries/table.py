@@ -96,7 +96,7 @@ class Table(Library):
     @property
     def message_id_warning(self) -> str | None:
         """Why another database may produce the same message ids; None if nothing suggests that."""
-        return serial_id_warning(self.options.message_id, self._types)
+        return serial_id_warning(self.options.own_message_id, self._types)
 
     @property
     def _types(self) -> Mapping[Source, str]:

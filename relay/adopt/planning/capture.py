@@ -98,8 +98,11 @@ def plan_capture(
 def _obstacles(adoption: AdoptionSettings, definition: Definition, metadata: CaptureMetadata) -> Iterator[str]:
     options: TableOptions = adoption.adapter.options
     columns = definition.columns.keys()
-    for setting in ("kind", "key", "body", *(["message_id"] if options.message_id else [])):
-        if not _column(definition, getattr(options, setting)):
+    sources = {"kind": options.kind, "key": options.key, "body": options.body}
+    if options.own_message_id:
+        sources["message_id"] = options.own_message_id
+    for setting, source in sources.items():
+        if not _column(definition, source):
             yield f"The trigger only copies columns, and {setting} is not a plain column."
     if due_columns := sorted(
         column for column in columns_of(options.run_at) & columns if not words.RETRY_TIME.search(column.lower())
@@ -137,7 +140,7 @@ def _column(definition: Definition, source: Source | None) -> str | None:
 
 
 def _arguments(definition: Definition, options: TableOptions) -> list[str]:
-    id_source = options.message_id or (options.id if isinstance(options.id, str) else None)
+    id_source = options.own_message_id or (options.id if isinstance(options.id, str) else None)
     sources = {"id": id_source, "kind": options.kind, "key": options.key, "payload": options.body}
     header_columns = [column for column in definition.columns if column in columns_of(options.headers)]
     if headers := [

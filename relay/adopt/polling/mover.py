@@ -24,8 +24,9 @@ from relay.adopt.polling.pacing import MAX_IDLE_PAUSE_S, MIN_PAUSE_S, Pauses, Sl
 from relay.adopt.polling.poller import Overtaking, Poller
 from relay.adopt.polling.reporter import Reporter
 from relay.adopt.polling.rounds import Outcome, Rollout, Round, State, WorkersRunning
+from relay.adopt.polling.sql_transfer import SqlTransfer, wants_sql_path
 from relay.adopt.polling.table_transfer import new_transfer
-from relay.adopt.polling.transfer import Batch, BatchRefused, FinishRefused, SinkConflict
+from relay.adopt.polling.transfer import Batch, BatchRefused, FinishRefused, SinkConflict, Transfer
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
@@ -56,6 +57,7 @@ class Mover:
         health: returns the state of a sink by its name.
         floors: returns the parameters of `sql/maintenance/floors.sql`.
         service: returns the relay's service.
+        count_rows: `Metrics.moved`, which is called after each batch.
     """
 
     def __init__(
@@ -72,6 +74,7 @@ class Mover:
         health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
         service: Callable[[], str | None] = lambda: None,
+        count_rows: Callable[[str, int, int], None] = lambda *_: None,
     ) -> None:
         sinks = [sink] if sink else routed_to
         self.adoption = adoption
@@ -90,12 +93,14 @@ class Mover:
         self.ended = threading.Event()
         """Set once `run` has left all rows to native workers and to other relays."""
         self.sleep = Sleep(wait)
-        self.poller = Poller(new_transfer(adoption, SinkLimits(sink), may_combine=True), sinks, self.sleep)
+        self.poller = Poller(_transfer_for(adoption, SinkLimits(sink)), sinks, self.sleep)
         self.rollout = rollout(database, self.poller)
         self.ownership = OwnershipCheck(database, adoption, service)
         self._database = database
         self._wake_workers = moved
+        self._count_rows = count_rows
         self._default_share = share
+        self._state_query: Any = None
         self._backpressure = Backpressure(self.poller, sinks, health, floors)
         self._pauses = Pauses()
         self._reporter = Reporter(database, self.poller.transfer, sinks)
@@ -172,7 +177,10 @@ class Mover:
         ((has_lock, *_),) = conn.execute(statement("adopt/polling/transfer/begin"), params)
         if not has_lock:
             return None
-        (row,) = conn.cursor(row_factory=namedtuple_row).execute(statement("adopt/polling/transfer/state"), params)
+        if self._state_query is None:
+            # With parameters, PostgreSQL would plan the statement for each poll, which takes longer than running it.
+            self._state_query = psycopg.ClientCursor(conn).mogrify(statement("adopt/polling/transfer/state"), params)
+        (row,) = conn.cursor(row_factory=namedtuple_row).execute(self._state_query, prepare=True)
         return row
 
     def _state_of(self, row: Any) -> State:
@@ -244,6 +252,7 @@ class Mover:
 
     def _after_commit(self, batch: Batch, took_s: float) -> Round:
         self.moved += batch.moved
+        self._count_rows(self.adoption.name, batch.moved, batch.moved_in_sql)
         self._backpressure.add(batch)
         self.poller.size.note(batch)
         skip_list = self.poller.skip_list
@@ -276,3 +285,9 @@ class Mover:
         if has_caught_up or (result.outcome in (Outcome.IDLE, Outcome.BLOCKED) and not result.problem):
             return self.sleep.until_rows(result.pause_s, self._pauses.idle_poll_s)
         return self.sleep.wait(result.pause_s)
+
+
+def _transfer_for(adoption: AdoptionSettings, limits: SinkLimits) -> Transfer:
+    if wants_sql_path(adoption):
+        return SqlTransfer(adoption, limits)
+    return new_transfer(adoption, limits, may_combine=True)

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
+from relay.adopt.id_styles import record_style
 from relay.adopt.polling.transfer import Transfer
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -52,6 +53,7 @@ class Reporter:
         # must move regardless.
         with suppress(ActionRequired):
             self._database.run(statement("admin/source_tables/note_adoption"), params)
+        record_style(self._database, adoption)
         self._is_registered = True
         self._transfer.log_risks(self._sinks)
 

@@ -26,6 +26,8 @@ from relay.runtime.timers import Interval
 MAX_LOCK_SEARCHES: Final = 10
 STEPWISE_S: Final = 60.0
 """Seconds for which batches use separate statements, after the database has refused a combined one."""
+STATEMENT_ERRORS: Final = (*JOB_ERRORS, psycopg.ProgrammingError, psycopg.NotSupportedError)
+"""The errors of a combined statement after which simpler statements may succeed, or give a clearer error."""
 
 
 class TableTransfer(Transfer):
@@ -62,19 +64,31 @@ class TableTransfer(Transfer):
     def _take(
         self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode
     ) -> tuple[list[Job | SkippedJob], Mapping[str, RowMetadata]]:
-        rows, is_dated = self._take_rows(conn, selection, mode), mode.keeps_created_at
+        rows = self._lock_rows(conn, selection, self._take_params(selection, mode), self._take_statement)
+        is_dated = mode.keeps_created_at
         metadata = {
             job_id: metadata_of(self.adoption, times, stays_by, message_id, written_at if is_dated else None)
             for job_id, *_, times, stays_by, message_id, written_at in rows
         }
         return list(jobs_of(self.adoption, rows)), metadata
 
-    def _take_rows(self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode) -> list[tuple[Any, ...]]:
-        """Lock and read rows. With `pass_locked_keys`, retry an empty read without the keys that have a locked row."""
-        has_floor, locked_keys = selection.floor is not None, list[str]()
-        params = {**self._take_params(selection, mode), "locked_keys": locked_keys}
+    def _lock_rows(
+        self,
+        conn: psycopg.Connection[Any],
+        selection: Selection,
+        params: Mapping[str, Any],
+        compose: Callable[[Composable], Composed],
+    ) -> list[tuple[Any, ...]]:
+        """Run a statement that locks jobs. With `pass_locked_keys`, retry an empty result without the locked keys.
+
+        Args:
+            compose: returns the statement, given the condition for the scan floor.
+        """
+        has_floor = selection.floor is not None
+        locked_keys: list[str] = []
+        params = {**params, "locked_keys": locked_keys}
         above_floor = self._table.above_floor() if has_floor else TRUE
-        take = self._cached(conn, ("take", has_floor), lambda: self._take_statement(above_floor))
+        take = self._cached(conn, (compose, has_floor), lambda: compose(above_floor))
         searches = MAX_LOCK_SEARCHES if selection.pass_locked_keys else 0
         while not (rows := read_rows(conn, self.adoption, take, params)) and searches:
             search = self._table.statement("locked_keys", above_floor=above_floor)
@@ -95,10 +109,10 @@ class TableTransfer(Transfer):
     def _write_and_finish(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
         if self._finishes_separately() or not self._stepwise.is_due():
             return super()._write_and_finish(conn, moves, mode)
-        final_clause = self._cached(conn, "ending", self._finish_clause)
+        final_clause = self._cached(conn, "ending", lambda: transfer_sql("and_finish", finished=self._finished_cte()))
         try:
             ((finished, still_waiting),) = self._insert(conn, moves, mode, final_clause)
-        except (*JOB_ERRORS, psycopg.ProgrammingError, psycopg.NotSupportedError):
+        except STATEMENT_ERRORS:
             finished = still_waiting = 0
         if still_waiting or not finished == len(moves) == len({move.job.id for move in moves}):
             self._stepwise.restart()
@@ -111,12 +125,12 @@ class TableTransfer(Transfer):
     def _finishes_separately(self) -> bool:
         return self._table.has_side_effects or not self._may_combine
 
-    def _finish_clause(self) -> Composed:
-        """Return the last part of the insert, which finishes the jobs."""
+    def _finished_cte(self) -> Composed:
+        """Return the CTE that finishes the jobs whose messages the CTE `inserted` has written."""
         table = self._table
         finish = table.statement(table.finishing()[0], among_ids=table.among_locked_ids(transfer_sql("ids_if_routed")))
         waits = table.sql.waiting() if table.options.changes else SQL("false")
-        return transfer_sql("and_finish", finish=finish, waits=waits)
+        return transfer_sql("finished", finish=finish, waits=waits)
 
     def _overrides(self) -> Mapping[str, Composable]:
         return {"among_ids": self._table.among_locked_ids(part("ids"))}

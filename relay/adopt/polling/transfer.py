@@ -74,9 +74,16 @@ class Batch:
     """The total size of the moved jobs' bodies."""
     is_partial: bool = False
     """True if the batch moved reserved jobs, so the round must still poll the table in a second transaction."""
+    moved_in_sql: int = 0
+    """The number of moved jobs that have not left PostgreSQL."""
 
     def __add__(self, other: Batch) -> Batch:
-        return Batch(self.moved + other.moved, self.reserved + other.reserved, skipped=self.skipped + other.skipped)
+        return Batch(
+            self.moved + other.moved,
+            self.reserved + other.reserved,
+            skipped=self.skipped + other.skipped,
+            moved_in_sql=self.moved_in_sql + other.moved_in_sql,
+        )
 
 
 class FinishRefused(Exception):
@@ -84,7 +91,7 @@ class FinishRefused(Exception):
 
 
 class BatchRefused(Exception):
-    """A batch could not be written and finished in one statement. Separate statements will show the cause."""
+    """A batch could not be moved with combined statements. The next attempt uses simpler ones, which show the cause."""
 
 
 class SinkConflict(Exception):
@@ -299,8 +306,11 @@ class Transfer:
         return [skip(job, f"{UNFINISHABLE}: {error}") for job, error in refused]
 
     def _finish(self, conn: psycopg.Connection[Any], jobs: list[Job]) -> None:
+        self._finish_ids(conn, [job.id for job in jobs], [job.id for job in jobs if job.reserved])
+
+    def _finish_ids(self, conn: psycopg.Connection[Any], ids: list[str], delayed_ids: list[str]) -> None:
+        """Mark locked jobs as done. `delayed_ids` are those of them that have a head start."""
         adapter = self.adoption.adapter
-        ids, delayed_ids = [job.id for job in jobs], [job.id for job in jobs if job.reserved]
 
         def run(name: str, job_ids: list[str]) -> psycopg.Cursor[Any]:
             query = self._cached(conn, ("adapter", name), lambda: adapter.statement(name, **self._overrides()))

@@ -120,7 +120,7 @@ class Screens:
             parts["attributes"] = unwrapped(f"({headers.removeprefix(ATTRIBUTES_START)}")
         if self._draft.delay:
             parts["at"] = self._source(options.run_at)
-        if (message_id := self._source(options.message_id)).endswith(JID_END):
+        if (message_id := self._source(options.own_message_id)).endswith(JID_END):
             parts["jid"] = unwrapped(message_id.removeprefix(JID_START).removesuffix(JID_END))
         return parts
 

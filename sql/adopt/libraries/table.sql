@@ -106,8 +106,11 @@ select {id}, {message_id} from {jobs} t where {among_ids}
 select {id}, {adopt/libraries/table/written_at} from {jobs} t where {among_ids}
 
 -- name: written_at
+({adopt/libraries/table/written_time})::text
+
+-- name: written_time
 -- A scheduled job's age counts from its due time. Otherwise, the scheduled delay would look like latency.
-case when {created_at} between 'epoch' and now() then greatest({created_at}, case when {run_at} <= now() then {run_at} end)::text end
+case when {created_at} between 'epoch' and now() then greatest({created_at}, case when {run_at} <= now() then {run_at} end) end
 
 -- name: metadata
 -- The fields of `RowMetadata` as extra columns of `take`, which saves a mover three statements.

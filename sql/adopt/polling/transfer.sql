@@ -78,10 +78,7 @@ with saved as materialized (
   insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority,
                             created_at, native)
   select %(sink)s::text, m.kind, m.key, given.payload::json, given.body, m.headers, m.message_id, m.run_at::timestamptz,
-         m.attempts,
-         case when m.max_attempts > m.attempts then m.max_attempts
-              when m.attempts > 0
-              then m.attempts + coalesce((select s.max_attempts from relay.sinks s where s.name = %(sink)s), 20) end,
+         m.attempts, {adopt/polling/transfer/attempt_limit},
          m.priority, coalesce(m.created_at::timestamptz, clock_timestamp()), ((select jobs from saved) ->> m.native_id)::json
     from rows from (jsonb_array_elements(%(rows)s::text::jsonb), unnest(%(payload)b::text[]), unnest(%(body)b::bytea[]))
            with ordinality as given (r, payload, body, nth)
@@ -97,6 +94,11 @@ with saved as materialized (
   select %(adoption)s, array_agg(i.id), array_agg(i.native_id) from inserted i where %(ledger)s having count(*) > 0
 )
 {result}
+
+-- name: attempt_limit
+-- The job m keeps its attempt count. If its own limit is missing or used up, it gets the sink's max_attempts as additional attempts.
+case when m.max_attempts > m.attempts then m.max_attempts
+     when m.attempts > 0 then m.attempts + coalesce((select s.max_attempts from relay.sinks s where s.name = %(sink)s), 20) end
 
 -- name: prefer_lz4
 -- The default compression would take most of the time of a batch with large payloads. Not every server has lz4.
@@ -115,11 +117,14 @@ select r.sink from relay.routes r
 -- name: and_finish
 -- A `result` clause for `insert` that also finishes the jobs. Returns the number of changed rows, and how many of them still
 -- wait.
+{finished}
+select count(*), count(*) filter (where f.waits) from finished f
+
+-- name: finished
 , finished as (
 {finish}
   returning {waits} as waits
 )
-select count(*), count(*) filter (where f.waits) from finished f
 
 -- name: ids_if_routed
 -- The ids of the jobs to finish, or none if any message is unrouted. The table's statistics count even changes that are rolled

@@ -120,7 +120,7 @@ class Checks:
             if duplicate := self._run("shared_id", **names, id_values=values).fetchone():
                 key = next((f", such as id = {key}".replace("'", '"') for key in definition.unique_keys()), "")
                 yield f"id: expected columns that tell all rows of {table} apart{key}, got the id {duplicate[0]} twice"
-        if options.message_id and (duplicate := self._run("shared_message_id", **names).fetchone()):
+        if options.own_message_id and (duplicate := self._run("shared_message_id", **names).fetchone()):
             yield (
                 f"message_id: expected a unique value for each job, got that of job {duplicate[0]} twice; "
                 "brokers and consumers would drop one of them as a duplicate"

@@ -97,6 +97,10 @@ class Fragments:
             "priority": self._integer(options.priority),
         }
 
+    def typed_body(self) -> Composable:
+        """Return the SQL for a job's body in its own type. That of `values` is text or bytes."""
+        return self._value(self.options.body)
+
     def waiting(self) -> Composable:
         """Return the condition that a row is a job that waits, whether or not it is due."""
         parts = [sql if isinstance(source, str) else self._guarded(sql) for sql, source in self._waiting_parts()]

@@ -8,7 +8,8 @@ from typing import Annotated, Any, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
 
-from relay.adopt.libraries.sql_text import is_one_expression, names_in
+from relay.adopt.libraries.custom_table.message_ids import ROW_HASH, has_mark, without_mark
+from relay.adopt.libraries.sql_text import code_tokens, is_one_expression, name_of, names_in
 from relay.adopt.library import LibraryOptions
 from sinks.base import BadOption
 
@@ -69,6 +70,7 @@ class TableOptions(LibraryOptions):
     """The column with the message's id, by which consumers recognize duplicates. No two jobs may have the same value.
 
     A UUID is used as it is, and any other value is hashed into one. By default, the id is derived from the whole job.
+    SQL that ends in `/* move in SQL */` makes a bridge faster: see docs/reference/table.md#message-ids.
     """
     queue: Source | None = None
     """The column with a job's queue."""
@@ -143,6 +145,16 @@ class TableOptions(LibraryOptions):
         return self.head_start_by in ("auto", "delay")
 
     @property
+    def own_message_id(self) -> Source | None:
+        """The column or expression with each job's own message id; None if the id is derived from the job."""
+        return own_id_of(self.message_id)
+
+    @property
+    def moves_in_sql(self) -> bool:
+        """True if `message_id` selects the SQL path."""
+        return is_marked(self.message_id)
+
+    @property
     def id_parts(self) -> tuple[Source, ...]:
         return self.id if isinstance(self.id, tuple) else (self.id,)
 
@@ -167,10 +179,12 @@ class TableOptions(LibraryOptions):
         yield from (("order", source) for source in self.sorting if self.order)
         for key in (
             *("kind", "queue", "key", "state", "priority", "attempts", "max_attempts", "run_at", "locked_until"),
-            *("created_at", "body", "headers", "message_id"),
+            *("created_at", "body", "headers"),
         ):
             if (source := getattr(self, key)) is not None:
                 yield key, source
+        if source := self.own_message_id or _salt_column(self.message_id):
+            yield "message_id", source
         yield from (("id", source) for source in self.id_parts)
         yield from (("empty", source) for source in self.empty)
         yield from (("waiting" if source is self.waiting else "where", source) for source in self.conditions)
@@ -200,6 +214,33 @@ class TableOptions(LibraryOptions):
             raise BadOption(
                 "done", "a new value for state, or for a column of empty or where; the job would still wait"
             )
+
+
+def is_marked(message_id: Source | None) -> bool:
+    """Return whether a value of `message_id` selects the SQL path."""
+    return isinstance(message_id, Expression) and has_mark(message_id.sql)
+
+
+def row_hash_in(message_id: Source | None) -> re.Match[str] | None:
+    """Return the row hash that a value of `message_id` consists of, without its mark; None for any other value."""
+    return ROW_HASH.fullmatch(without_mark(message_id.sql)) if isinstance(message_id, Expression) else None
+
+
+def own_id_of(message_id: Source | None) -> Source | None:
+    """Return a value of `message_id` without its mark; None if it is a row hash."""
+    if row_hash_in(message_id):
+        return None
+    if not (isinstance(message_id, Expression) and has_mark(message_id.sql)):
+        return message_id
+    sql = without_mark(message_id.sql)
+    tokens = code_tokens(sql)
+    column = name_of(tokens[0]) if len(tokens) == 1 else None
+    return column or Expression(sql=sql)
+
+
+def _salt_column(message_id: Source | None) -> str | None:
+    row_hash = row_hash_in(message_id)
+    return name_of(row_hash["column"] or "") if row_hash else None
 
 
 def columns_of(source: Source | None) -> set[str]:

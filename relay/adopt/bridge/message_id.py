@@ -1,0 +1,111 @@
+"""Chooses a bridge's `message_id`, and with it the path that its rows take.
+
+A draft's settings hold only the table's own id. The row hash and the mark are added when the file's text is written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import psycopg
+
+from relay.adopt.bridge.checks.trial import Trial, as_sql, check_sql
+from relay.adopt.id_styles import IdStyle
+from relay.adopt.libraries.custom_table.checks import REFUSALS, TIMES
+from relay.adopt.libraries.custom_table.message_ids import SERVER_START, has_mark, row_hash, with_mark
+from relay.adopt.libraries.custom_table.options import Expression, Source, is_marked, own_id_of, row_hash_in
+from relay.adopt.libraries.sql_text import is_one_expression
+from relay.adopt.planning.drafts.draft import TEXTS, Draft, sql
+from relay.adopt.polling.sql_transfer import sql_path_obstacle
+
+
+class IdChoice(NamedTuple):
+    """The parts of `message_id` besides the table's own id."""
+
+    row_hash: str | None = None
+    """The SQL that stands in if the table has no id of its own."""
+    moves_in_sql: bool = False
+
+
+def parse_message_id(value: Any) -> Source | None:
+    """Return the value of the setting as a column or an expression; None if it is neither."""
+    if isinstance(value, dict) and isinstance(value.get("sql"), str):
+        return Expression(sql=value["sql"])
+    return value if isinstance(value, str) else None
+
+
+def split_message_id(keys: Mapping[str, Any]) -> tuple[dict[str, Any], IdChoice]:
+    """Return a file's settings with only the table's own id, and the rest of their `message_id`."""
+    message_id = parse_message_id(keys.get("message_id"))
+    match = row_hash_in(message_id)
+    choice = IdChoice(match[0] if match else None, is_marked(message_id))
+    own_keys = dict(keys)
+    own_id = own_id_of(message_id)
+    if own_id is None:
+        own_keys.pop("message_id", None)
+    elif choice.moves_in_sql:
+        own_keys["message_id"] = sql(own_id.sql) if isinstance(own_id, Expression) else own_id
+    return own_keys, choice
+
+
+def join_message_id(draft: Draft, choice: IdChoice) -> dict[str, Any]:
+    """Return the draft's settings as the file has them."""
+    own_id = draft.keys.get("message_id")
+    if own_id is None and choice.row_hash:
+        text = with_mark(choice.row_hash) if choice.moves_in_sql else choice.row_hash
+        return draft.keys | {"message_id": sql(text)}
+    # A wrong value stays as it is, so that its error names it.
+    is_valid = isinstance(parse_message_id(own_id), Expression) or str(own_id) in draft.definition.columns
+    if own_id is not None and is_valid and choice.moves_in_sql and not has_mark(draft.sql_of(own_id)):
+        return draft.keys | {"message_id": sql(with_mark(draft.sql_of(own_id)))}
+    return dict(draft.keys)
+
+
+def choose_message_id(draft: Draft, trial: Trial, former_style: IdStyle | None) -> IdChoice:
+    """Return the choice for a new section. A table that has been bridged keeps its `former_style`."""
+    if former_style is None:
+        is_suitable = _suits_sql_path(draft, trial)
+        former_style = IdStyle(hashes_row=is_suitable, moves_in_sql=is_suitable)
+    return IdChoice(row_hash(_salt(draft)) if former_style.hashes_row else None, former_style.moves_in_sql)
+
+
+def _salt(draft: Draft) -> str | None:
+    """Return SQL for the server's start time in a row without a timestamp, as in the ids that Python derives."""
+    times = [column for column in draft.definition.columns.values() if column.type in TIMES]
+    if any(column.not_null for column in times):
+        return None
+    # The id names only a column that the bridge needs anyway, so that the application can drop the others.
+    for setting in ("created_at", "run_at"):
+        for column in times:
+            if column.name == draft.keys.get(setting):
+                return f"coalesce({column.quoted}, {SERVER_START})"
+    return SERVER_START
+
+
+def _suits_sql_path(draft: Draft, trial: Trial) -> bool:
+    keys = draft.keys
+    if keys.get("native_workers", "none") != "none":
+        return False
+    body_type = _type_of(trial, draft.sql_of(keys.get("body", "payload")))
+    headers_type = _type_of(trial, draft.sql_of(keys["headers"])) if "headers" in keys else None
+    if sql_path_obstacle(trial.conn, body_type, headers_type, keys.get("stay_if", ())):
+        return False
+    return "message_id" not in keys or _holds_uuids(trial, draft.sql_of(keys["message_id"]))
+
+
+def _holds_uuids(trial: Trial, source: str) -> bool:
+    """Return whether an id is a UUID in all sampled rows. Only Python can hash any other value."""
+    type_name = _type_of(trial, source)
+    if type_name in TEXTS:
+        return trial.any_row(check_sql("is_no_uuid", value=as_sql(source))) is False
+    return type_name == "uuid"
+
+
+def _type_of(trial: Trial, source: str) -> str:
+    """Return the type of an expression. The examination explains what is wrong with one that is "invalid"."""
+    if is_one_expression(source):
+        with suppress(*REFUSALS, psycopg.errors.ReadOnlySqlTransaction):
+            return trial.type_of(source)
+    return "invalid"

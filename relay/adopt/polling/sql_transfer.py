@@ -1,0 +1,184 @@
+"""The SQL path of a bridge: one statement locks a batch, copies it to the outbox and marks it as done.
+
+The statement handles only ordinary rows. A batch with any other row takes the Python path, which is the reference.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Final, NamedTuple
+
+import psycopg
+from psycopg.sql import SQL, Composable, Composed
+
+from relay.adopt.jobs import DEEPEST
+from relay.adopt.libraries.table import Table
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.limits import SinkLimits
+from relay.adopt.polling.table_transfer import STATEMENT_ERRORS, TableTransfer
+from relay.adopt.polling.transfer import (
+    COMPRESSED_FROM_BYTES,
+    LZ4_FROM_BYTES,
+    MAX_ATTEMPTS,
+    Batch,
+    BatchRefused,
+    Selection,
+)
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Backoff
+from relay.runtime.timers import Interval
+
+JSON_TYPES: Final = ("json", "jsonb")
+MAX_HEADER_BYTES: Final = 4000
+"""The size of the largest ordinary headers. Larger ones could hold a number with more digits than Python reads."""
+FIRST_PAUSE_S: Final = 0.02
+LONGEST_PAUSE_S: Final = 3.0
+"""The bounds of the time for which the Python path goes on after a fallback. It doubles with each fallback in a row."""
+_BRIDGE_MODE: Final = MoveMode(is_outbox=True)
+"""The mode of a bridge without an unfinished cut-over or a conflicting sink."""
+_PRIORITIES: Final = {"smaller": ("high", "low"), "larger": ("low", "high"), None: (None, None)}
+"""The priorities for numbers below and above the ordinary one, by the numbers that run first."""
+
+
+class Moved(NamedTuple):
+    """The result of the statement `move`."""
+
+    jobs: int
+    body_bytes: int
+    is_ordinary: bool
+    """False if the statement has only locked the jobs."""
+    is_complete: bool
+    """False if a message has no route, or if the statement should have finished a job and has not."""
+    unfinished_ids: list[str] | None
+    """The ids of the jobs if separate statements must finish them, because the table has triggers or rules."""
+
+
+def wants_sql_path(adoption: AdoptionSettings) -> bool:
+    adapter = adoption.adapter
+    return adoption.is_bridge and isinstance(adapter, Table) and adapter.options.moves_in_sql
+
+
+def sql_path_obstacle(
+    conn: psycopg.Connection[Any], body_type: str | None, headers_type: str | None, stay_if: Collection[str]
+) -> str | None:
+    """Return why no row of a table can take the SQL path, or None. `headers_type` is None if it has no headers."""
+    # Casting a text could fail, and PostgreSQL would then quote it in its log.
+    if body_type not in JSON_TYPES:
+        return "body is not of type json or jsonb"
+    if headers_type not in (None, *JSON_TYPES):
+        return "headers is not of type json or jsonb"
+    if stay_if:
+        return "stay_if is set"
+    if conn.info.parameter_status("server_encoding") != "UTF8":
+        return "the database's encoding is not UTF8"
+    return None
+
+
+class SqlTransfer(TableTransfer):
+    """Tries the SQL path first. Its caller must handle `BatchRefused` by rolling back and trying again."""
+
+    def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None) -> None:
+        super().__init__(adoption, limits, may_combine=True)
+        self._obstacle: str | None = None
+        self._was_refused = False
+        self._pause = Interval(0.0)
+        self._pause_lengths = Backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
+
+    def move(
+        self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode, *, rehearse: bool = False
+    ) -> Batch:
+        may_try = mode == _BRIDGE_MODE and not rehearse and not self._was_refused and self._pause.is_due()
+        if may_try and self._is_possible(conn):
+            batch = self._move_in_sql(conn, selection, mode)
+            if batch is not None:
+                return batch
+        # An error of the Python path can make the mover retry the same rows, which the statement would refuse again.
+        batch = super().move(conn, selection, mode, rehearse=rehearse)
+        self._was_refused = False
+        return batch
+
+    def _is_possible(self, conn: psycopg.Connection[Any]) -> bool:
+        """Return whether the table allows the SQL path. A migration can change that while the relay runs."""
+        options = self._table.options
+        types = self._table.sql.types
+        headers_type = types.get(options.headers) if options.headers else None
+        obstacle = sql_path_obstacle(conn, types.get(options.body), headers_type, self.adoption.stay_if)
+        if obstacle and obstacle != self._obstacle:
+            log.warning(
+                "rows move through Python", code="sql_path_unused", adoption=self.adoption.name, reason=obstacle
+            )
+        self._obstacle = obstacle
+        return obstacle is None
+
+    def _move_in_sql(self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode) -> Batch | None:
+        """Move a batch. Return None, without having written anything, if it has an unusual row."""
+        try:
+            rows = self._lock_rows(conn, selection, self._move_params(selection, mode), self._move_statement)
+        except STATEMENT_ERRORS as error:
+            raise self._refusal() from error
+        if not rows:
+            return Batch()
+        moved = Moved._make(rows[0])
+        if not moved.is_ordinary:
+            self._begin_pause()
+            return None
+        if not moved.is_complete:
+            raise self._refusal()
+        if moved.unfinished_ids:
+            self._finish_ids(conn, moved.unfinished_ids, delayed_ids=[])
+        self._pause_lengths.reset()
+        return Batch(moved.jobs, body_bytes=moved.body_bytes, moved_in_sql=moved.jobs)
+
+    def _refusal(self) -> BatchRefused:
+        self._was_refused = True
+        self._begin_pause()
+        return BatchRefused()
+
+    def _begin_pause(self) -> None:
+        # If most batches have an unusual row, trying the statement for each would read them all twice.
+        self._pause.restart(self._pause_lengths.next())
+
+    def _move_params(self, selection: Selection, mode: MoveMode) -> dict[str, Any]:
+        priority_below, priority_above = _PRIORITIES[self._table.priority_direction()]
+        return {
+            **self._take_params(selection, mode),
+            "sink": self.adoption.sink,
+            "ordinary_priority": self._table.ordinary_priority(),
+            "priority_below": priority_below,
+            "priority_above": priority_above,
+            "max_attempts": MAX_ATTEMPTS,
+            "deepest": DEEPEST,
+            "header_bytes": MAX_HEADER_BYTES,
+            "compressed_from_bytes": COMPRESSED_FROM_BYTES,
+            "lz4_from_bytes": LZ4_FROM_BYTES,
+        }
+
+    def _move_statement(self, above_floor: Composable) -> Composed:
+        finishes = not self._finishes_separately()
+        return _sql(
+            "move",
+            take=self._typed_take(above_floor),
+            is_body_shallow=_sql("is_shallow", text=SQL("b.text")),
+            are_headers_shallow=_sql("is_shallow", text=SQL("j.headers")),
+            finished=self._finished_cte() if finishes else SQL(""),
+            result=_sql("finished_result" if finishes else "unfinished_result"),
+        )
+
+    def _typed_take(self, above_floor: Composable) -> Composed:
+        """Return the statement `take` with the body as json, and with the message's id and creation time."""
+        table = self._table
+        # A json value needs no conversion, so it is copied without being compressed again.
+        body = table.sql.typed_body()
+        if table.sql.types[table.options.body] == "jsonb":
+            body = _sql("jsonb_body", value=body)
+        written_at = table.statement("written_time") if table.has("created_at") else SQL("null::timestamptz")
+        metadata = _sql("metadata", message_id=table.names()["message_id"], written_at=written_at)
+        return table.statement(
+            "take", body=body, metadata=metadata, metadata_names=_sql("metadata_names"), above_floor=above_floor
+        )
+
+
+def _sql(name: str, **parts: Composable) -> Composed:
+    return SQL(statement(f"adopt/polling/sql_transfer/{name}")).format(**parts)

@@ -1,0 +1,84 @@
+-- Moves a bridge's batch inside PostgreSQL. relay/adopt/polling/conversion.py is the reference for the messages, and
+-- tests/integration/adopt/sql_path/test_same_messages.py compares the two.
+
+-- name: move
+-- Locks the jobs of `take` and, if all of them are ordinary, inserts their messages in order. Otherwise it writes nothing.
+-- As in `take` of transfer.sql, the bodies total at most `bytes`, unless there is only one.
+-- Returns the fields of `Moved`, or no row if there is no job.
+with jobs as materialized (
+  select j.*
+    from (select j.*, row_number() over in_order as ordinal, sum(j.size) over in_order as bytes
+            from (select j.*, octet_length(b.text) as size, {adopt/polling/sql_transfer/is_ordinary} as is_ordinary
+                    from (
+{take}
+                         ) j
+                   -- The offset makes PostgreSQL decompress a body only once.
+                   cross join lateral (select j.body::text offset 0) b (text)) j
+          window in_order as (rows unbounded preceding)) j
+   where j.ordinal = 1 or coalesce(j.bytes, 0) <= %(bytes)s
+), batch as materialized (
+  select count(*) as jobs, coalesce(sum(j.size), 0) as bytes,
+         bool_and(j.is_ordinary is true) and count(distinct j.id collate "C") = count(*) as is_ordinary,
+         case when sum(j.size) filter (where j.size > %(compressed_from_bytes)s) > %(lz4_from_bytes)s then (
+{adopt/polling/transfer/prefer_lz4}
+         ) end as compression
+    from jobs j
+), inserted as (
+  insert into relay.outbox (sink, kind, key, payload, headers, message_id, run_at, attempts, max_attempts, priority, created_at)
+  select %(sink)s::text, j.kind, j.key, j.body, {adopt/polling/sql_transfer/headers}, j.message_id::uuid,
+         case when j.run_at > clock_timestamp() then j.run_at end, m.attempts, {adopt/polling/transfer/attempt_limit},
+         case when j.priority < %(ordinary_priority)s then %(priority_below)s::text
+              when j.priority > %(ordinary_priority)s then %(priority_above)s::text end,
+         coalesce(j.written_at, clock_timestamp())
+    from jobs j
+   cross join lateral (select least(greatest(j.attempts, 0), %(max_attempts)s::integer), j.max_attempts) m (attempts, max_attempts)
+   where (select b.is_ordinary from batch b)
+  returning message_id, sink, headers ->> 'native_id' as native_id
+)
+{finished}
+select b.jobs, b.bytes, b.is_ordinary, {result} from batch b where b.jobs > 0
+
+-- name: is_ordinary
+-- Whether the job j, whose body has the text b.text, is certain to become a plain message with the id that it states. Only Python
+-- measures the depth of JSON, and it cannot read a number with thousands of digits.
+(octet_length(b.text) <= %(message_bytes)s
+ and {is_body_shallow}
+ and length(j.kind) between 1 and 255
+ and length(j.message_id) = 32 and j.message_id collate "C" !~ '[^0-9a-fA-F]'
+ and (j.run_at is null or j.run_at <= now() or j.run_at < 'infinity' and (j.run_at = any ({adopt/cutover/head_start/ends})) is not true)
+ and (j.headers is null or j.headers = 'null'
+      or starts_with(ltrim(j.headers collate "C", E' \t\r\n'), '{{') and octet_length(j.headers) <= %(header_bytes)s and {are_headers_shallow}))
+
+-- name: is_shallow
+-- Whether JSON text has too few brackets to be nested too deeply.
+(octet_length({text}) <= 2 * %(deepest)s
+ or octet_length({text}) - octet_length(replace(replace({text} collate "C", '[', ''), '{{', '')) <= %(deepest)s)
+
+-- name: headers
+-- See `message_headers`.
+case when j.headers is null or j.headers = 'null' then '{{}}'
+     else (select h.value - array(select k.name from jsonb_object_keys(h.value) k (name) where starts_with(k.name collate "C", 'relay.'))
+             from (select j.headers::jsonb offset 0) h (value)) end
+|| jsonb_strip_nulls(jsonb_build_object(
+     'queue', j.queue, 'adopted_from', %(adoption)s::text, 'native_id', j.id,
+     'native_attempts', case when j.attempts > 0 or j.max_attempts > 0 then greatest(j.attempts, 0) end,
+     'native_max_attempts', case when j.max_attempts > 0 then j.max_attempts end))
+
+-- name: metadata
+-- The extra columns of `take`.
+, replace({message_id} collate "C", '-', '') as message_id, {written_at} as written_at
+
+-- name: metadata_names
+, message_id, written_at
+
+-- name: jsonb_body
+-- A cast would parse the text again.
+to_json({value})
+
+-- name: finished_result
+-- The `result` of `move` if the statement finishes the jobs. A job that still waits would be sent again and again.
+(select count(*) = b.jobs and bool_and(f.waits is not true) from finished f), null::text[]
+
+-- name: unfinished_result
+-- The `result` of `move` if separate statements finish the jobs.
+not exists ({adopt/polling/transfer/unrouted}), array(select j.id from jobs j)
