@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from benchmarks.deployed import add_release_option
 from benchmarks.peers.contestants import (
     CONTESTANTS,
     OVER_NETWORK,
@@ -52,7 +53,9 @@ def main() -> None:
     steady: dict[int, dict[str, Steady]] = {}
     with tempfile.TemporaryDirectory(prefix="relay-peers-") as folder, ExitStack() as stack:
         profile = NETWORK if options.network else LOCAL
-        servers = Servers(stack, Path(folder), options.postgres, options.partitions, profile, options.bytes)
+        servers = Servers(
+            stack, Path(folder), options.postgres, options.partitions, profile, options.bytes, options.type, options.release
+        )
         running = {}
         for kind in dict.fromkeys((*with_backlog, *with_flow)):
             running[kind] = contestant = kind(servers)
@@ -88,6 +91,8 @@ def parse() -> argparse.Namespace:
     network = "run only the ordered senders to Kafka: 1 ms from the database, 5 ms from Kafka, with commits of 2 ms"
     add("--network", action="store_true", help=network)
     add("--bytes", type=int, default=PAYLOAD_BYTES, help=f"size of a payload (default and minimum: {PAYLOAD_BYTES})")
+    add("--type", choices=("json", "jsonb"), default="json", help="type of a bridged table's payloads (default: json)")
+    add_release_option(parser)
     add("--rounds", type=int, default=3, help="rounds of each contestant (default: 3)")
     add("--messages", type=int, default=300_000, help="size of the backlog; 0 omits it (default: 300000)")
     add("--rates", type=int, nargs="+", choices=WITH_STEADY_FLOW, default=WITH_STEADY_FLOW, help="steady rates")

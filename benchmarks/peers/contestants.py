@@ -28,6 +28,7 @@ from benchmarks.peers.destinations import (
 )
 from benchmarks.peers.meters import tree
 from benchmarks.stage import SERVER
+from tests.compat.releases import PREVIOUS, install, title
 from tests.servers import debezium, kafka
 from tests.servers.base import LOCALHOST, Server, free_port, run_server, wait_until
 from tests.servers.kubernetes import conda_program
@@ -70,6 +71,14 @@ class Servers:
     partitions: int = PARTITIONS
     profile: Profile = LOCAL
     payload_bytes: int = PAYLOAD_BYTES
+    payload_type: str = "json"
+    """The type of the payloads in the application's own table."""
+    release: int | str = PREVIOUS
+    """The release of `ReleasedBridge`."""
+
+    @property
+    def events_table(self) -> str:
+        return EVENTS.replace("payload json", f"payload {self.payload_type}")
 
     @cached_property
     def kafka(self) -> kafka.KafkaCluster:
@@ -157,20 +166,21 @@ class Relay(Contestant):
     sink: str
     unfinished = "select from relay.outbox limit 1"
     latency_settings: Mapping[str, str] = {}
-    config = "relay.toml"
+    config = HERE / "relay.toml"
+    python = Path(sys.executable)
 
-    def prepare_source(self) -> None:
-        """Create the table that messages are written to, if it is not the outbox, and set `insert`."""
+    def set_up(self, relay: list[str | Path], brokers: Mapping[str, str]) -> None:
+        """Prepare the database with the command `relay`, and set `insert`."""
+        for command in ("migrate", "apply"):
+            run_quietly(*relay, command, RELAY_DATABASE_URL=self.url)
         self.insert = (
             f"insert into relay.outbox (kind, key, payload) select '{self.sink}', {KEY}, ({PAYLOAD})::json"
             f" from {NUMBERS}"
         )
 
     def serve(self, **brokers: str) -> None:
-        relay = [sys.executable, "-m", "relay", "--config", HERE / self.config]
-        run_quietly(*relay, "migrate", RELAY_DATABASE_URL=self.url)
-        self.prepare_source()
-        run_quietly(*relay, "apply", RELAY_DATABASE_URL=self.url)
+        relay = [self.python, "-P", "-m", "relay", "--config", self.config]
+        self.set_up(relay, brokers)
         self._run, self._brokers = [*relay, "run", "--sink", self.sink], brokers
         self._start(*([] if self.servers.profile is LOCAL else ["--processes", "1"]))
 
@@ -198,12 +208,33 @@ class RelayToKafka(Relay):
 
 
 class Bridge(RelayToKafka):
-    name, title = "bridge", "Outbox Relay from a bridged table to Kafka, in order"
-    config, truncate = "bridge.toml", "events"
+    """The bridge that `relay init` creates, except that it has the other relay's compression."""
 
-    def prepare_source(self) -> None:
-        self.conn.execute(f"{EVENTS}; {WAKE_TRIGGER}")
+    name, title = "bridge", "Outbox Relay from a bridged table to Kafka, in order"
+    sink = truncate = "events"
+
+    def set_up(self, relay: list[str | Path], brokers: Mapping[str, str]) -> None:
+        self.conn.execute(self.servers.events_table)
+        answers = [
+            *("--table", "events", "--kafka", "${KAFKA_SERVERS}", "--where", "published_at is null"),
+            *("--done", "set published_at = now()", "--send", f"topic = '{self.name}', key = aggregate_id"),
+            *("--set", "sink.client.compression.type=${KAFKA_COMPRESSION}", "--set", "sink.client.compression.level="),
+        ]
+        run_quietly(*relay, "init", *answers, "--yes", RELAY_DATABASE_URL=self.url, **brokers)
         self.insert = INSERT_EVENTS
+
+    def start(self) -> None:
+        self.config = self.servers.folder / f"{self.name}.toml"
+        super().start()
+
+
+class ReleasedBridge(Bridge):
+    name, title = "released-bridge", "an earlier release from a bridged table to Kafka, in order"
+
+    def start(self) -> None:
+        self.python = install(self.servers.release).python
+        self.versions[self.name] = title(self.servers.release)
+        super().start()
 
 
 class PlainPoller(Contestant):
@@ -215,7 +246,7 @@ class PlainPoller(Contestant):
 
     def start(self) -> None:
         self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
-        self.conn.execute(EVENTS)
+        self.conn.execute(self.servers.events_table)
         self.run(sys.executable, "-P", HERE / "plain_poller.py", self.distant_url, self.servers.bootstrap, self.name)
 
 
@@ -416,7 +447,7 @@ class PgQueuer(JobQueue):
         self.work(sys.executable, "-P", HERE / "pgqueuer_worker.py")
 
 
-_ORDERED_TO_KAFKA = (RelayToKafka, Bridge, PlainPoller, Debezium, UntunedDebezium)
+_ORDERED_TO_KAFKA = (RelayToKafka, Bridge, ReleasedBridge, PlainPoller, Debezium, UntunedDebezium)
 WITH_BACKLOG = (*_ORDERED_TO_KAFKA, BareLoop, RelayToStream, RelayToSidekiq, GraphileWorker, PgBoss, PgQueuer)
 _TO_STREAM = (Floor, RelayToStream, RelayToOrderedStream)
 WITH_STEADY_FLOW = {20: _TO_STREAM, 200: (*_TO_STREAM, *_ORDERED_TO_KAFKA, LingeringRelay), 1000: _TO_STREAM}

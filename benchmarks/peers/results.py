@@ -45,6 +45,7 @@ class Target(NamedTuple):
 
 
 _KAFKA = ("relay-kafka", "debezium")
+_BRIDGES = ("bridge", "released-bridge")
 _THROUGHPUT = (None, "messages_per_s")
 _AGAINST_FLOOR = {
     ("relay-stream", "sessions_us"): {20: 4.3, 200: 2.6},
@@ -75,6 +76,8 @@ TARGETS = (
 NETWORK_TARGETS = (
     Target("throughput to Kafka in order, against Debezium", *_THROUGHPUT, *_KAFKA, at_least=0.75),
     Target("200 a second to Kafka: latency, p50, against Debezium", 200, "p50_ms", *_KAFKA, at_most=3.0),
+    Target("a bridge's throughput, against the earlier release", *_THROUGHPUT, *_BRIDGES, at_least=0.9),
+    Target("a bridge's latency, p50, against the earlier release", 200, "p50_ms", *_BRIDGES, at_most=1.25),
 )
 
 

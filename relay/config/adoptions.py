@@ -81,7 +81,7 @@ class AdoptKeys(Frozen):
     """
     batch_messages: Count = 200
     """The maximum number of jobs that one transaction moves. If you do not set it, the batches of a custom table grow
-    to as many as 2,000 jobs while no existing workers run.
+    to as many as 2,000 jobs while no existing workers run, or 5,000 on the SQL path.
     """
     batch_bytes: Size = 4 * 2**20
     """The maximum number of bytes that one transaction moves."""

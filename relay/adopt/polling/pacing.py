@@ -15,8 +15,6 @@ from relay.config.adoptions import AdoptionSettings
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.outage_retries import Backoff
 
-LARGE_BATCH: Final = 2000
-"""The default number of jobs per batch while no native workers run, so that nobody waits for their locks."""
 MIN_PAUSE_S: Final = 0.05
 BUSY_PERIOD_S: Final = 0.008
 """Minimum seconds between polls while rows arrive so quickly that their writers omit notifications."""
@@ -33,17 +31,21 @@ A poll that finds nothing can be slow, as it scans all the jobs that it may not 
 
 
 class BatchSize:
-    """The number of jobs that a mover asks for. It doubles after each full batch."""
+    """The number of jobs that a mover asks for. It doubles after each full batch.
 
-    def __init__(self, adoption: AdoptionSettings, *, may_grow: bool) -> None:
+    Args:
+        large_batch: the size to which it may grow unless `batch_messages` is set; 0 if it may not grow.
+    """
+
+    def __init__(self, adoption: AdoptionSettings, large_batch: int) -> None:
         self.was_full = False
         self.rows_per_batch_bytes = adoption.ahead
         """The number of rows that fit into `batch_bytes`, estimated from the last batch."""
         self._batch_bytes = adoption.batch_bytes
         self._size = self._default_size = self._max_size = adoption.batch_messages
-        if may_grow and "batch_messages" not in adoption.model_fields_set:
+        if "batch_messages" not in adoption.model_fields_set:
             # Two batches must fit into `ahead`, so that the sink can send one while the next is moved.
-            self._max_size = max(self._default_size, min(LARGE_BATCH, adoption.ahead // 2))
+            self._max_size = max(self._default_size, min(large_batch, adoption.ahead // 2))
 
     def limit(self, *, is_alone: bool) -> int:
         """Return the size of the next batch. `is_alone` is true if no native workers run."""

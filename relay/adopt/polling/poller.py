@@ -44,7 +44,7 @@ class Poller:
         may_grow = transfer.has_only_row_locks and not any(sink.strict for sink in sinks)
         self.transfer = transfer
         self.keeps_order = bool(ordered_sinks)
-        self.size = BatchSize(transfer.adoption, may_grow=may_grow)
+        self.size = BatchSize(transfer.adoption, transfer.large_batch if may_grow else 0)
         self.skip_list = SkipList(transfer.adoption.name)
         self._adapter = transfer.adoption.adapter
         self._blocks_keys = any(sink.after_dead == "block" for sink in ordered_sinks)

@@ -79,6 +79,9 @@ def sql_path_obstacle(
 class SqlTransfer(TableTransfer):
     """Tries the SQL path first. Its caller must handle `BatchRefused` by rolling back and trying again."""
 
+    # These rows take no memory in the relay. Smaller batches spend a fifth of their time on round trips and counts.
+    large_batch = 5000
+
     def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None) -> None:
         super().__init__(adoption, limits, may_combine=True)
         self._obstacle: str | None = None

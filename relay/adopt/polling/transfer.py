@@ -119,6 +119,8 @@ class Transfer:
     """True if the statements keep the jobs of a key in order, and support the keys in a `Selection`."""
     has_only_row_locks = False
     """False if the adapter may take an advisory lock for each job, which limits the size of a batch."""
+    large_batch = 2000
+    """The default number of jobs per batch while no native workers run, so that nobody waits for their locks."""
 
     def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None = None) -> None:
         self.adoption = adoption

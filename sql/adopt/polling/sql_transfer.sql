@@ -17,8 +17,7 @@ with jobs as materialized (
           window in_order as (rows unbounded preceding)) j
    where j.ordinal = 1 or coalesce(j.bytes, 0) <= %(bytes)s
 ), batch as materialized (
-  select count(*) as jobs, coalesce(sum(j.size), 0) as bytes,
-         bool_and(j.is_ordinary is true) and count(distinct j.id collate "C") = count(*) as is_ordinary,
+  select count(*) as jobs, coalesce(sum(j.size), 0) as bytes, bool_and(j.is_ordinary is true) as is_ordinary,
          case when sum(j.size) filter (where j.size > %(compressed_from_bytes)s) > %(lz4_from_bytes)s then (
 {adopt/polling/transfer/prefer_lz4}
          ) end as compression
@@ -43,7 +42,7 @@ select b.jobs, b.bytes, b.is_ordinary, {result} from batch b where b.jobs > 0
 -- measures the depth of JSON, and it cannot read a number with thousands of digits.
 (octet_length(b.text) <= %(message_bytes)s
  and {is_body_shallow}
- and length(j.kind) between 1 and 255
+ and j.id is not null and length(j.kind) between 1 and 255
  and length(j.message_id) = 32 and j.message_id collate "C" !~ '[^0-9a-fA-F]'
  and (j.run_at is null or j.run_at <= now() or j.run_at < 'infinity' and (j.run_at = any ({adopt/cutover/head_start/ends})) is not true)
  and (j.headers is null or j.headers = 'null'
@@ -59,10 +58,11 @@ select b.jobs, b.bytes, b.is_ordinary, {result} from batch b where b.jobs > 0
 case when j.headers is null or j.headers = 'null' then '{{}}'
      else (select h.value - array(select k.name from jsonb_object_keys(h.value) k (name) where starts_with(k.name collate "C", 'relay.'))
              from (select j.headers::jsonb offset 0) h (value)) end
-|| jsonb_strip_nulls(jsonb_build_object(
-     'queue', j.queue, 'adopted_from', %(adoption)s::text, 'native_id', j.id,
-     'native_attempts', case when j.attempts > 0 or j.max_attempts > 0 then greatest(j.attempts, 0) end,
-     'native_max_attempts', case when j.max_attempts > 0 then j.max_attempts end))
+|| jsonb_build_object('adopted_from', %(adoption)s::text, 'native_id', j.id)
+|| case when j.queue is null then '{{}}' else jsonb_build_object('queue', j.queue) end
+|| case when j.max_attempts > 0 then jsonb_build_object('native_attempts', greatest(j.attempts, 0), 'native_max_attempts', j.max_attempts)
+        when j.attempts > 0 then jsonb_build_object('native_attempts', j.attempts)
+        else '{{}}' end
 
 -- name: metadata
 -- The extra columns of `take`.
