@@ -54,7 +54,14 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="relay-peers-") as folder, ExitStack() as stack:
         profile = NETWORK if options.network else LOCAL
         servers = Servers(
-            stack, Path(folder), options.postgres, options.partitions, profile, options.bytes, options.type, options.release
+            stack,
+            Path(folder),
+            options.postgres,
+            options.partitions,
+            profile,
+            options.bytes,
+            options.type,
+            options.release,
         )
         running = {}
         for kind in dict.fromkeys((*with_backlog, *with_flow)):

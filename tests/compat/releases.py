@@ -36,9 +36,11 @@ COMMITS = {
     45: "8377b74",
     46: "59b81bc",
     47: "6581db7",
+    49: "5872017",
 }
 """The commit of each release, by its schema version."""
-RELEASES = {schema: (schema, commit) for schema, commit in COMMITS.items()} | {"1.19.1": (47, "d1c7656")}
+_RELEASES = {schema: (schema, commit) for schema, commit in COMMITS.items()} | {"1.19.1": (47, "d1c7656")}
+RELEASES = dict(sorted(_RELEASES.items(), key=lambda item: item[1][0]))
 """The schema version and the commit of each release, oldest first. One without a new schema goes by its version."""
 
 
@@ -52,6 +54,8 @@ MIGRATED = _latest_before(migrations()[-1].version)
 """The latest that an upgrade has to migrate."""
 LOCKED = _latest_before(LAST_LOCKING)
 """The latest whose upgrade has to lock all the tables that relays write."""
+BEFORE_SERVICES = _latest_before(48)
+"""The latest that knows neither named services nor the SQL path."""
 BEFORE_LOCK_ORDER = 46
 """The latest whose claims could lock the outbox before relay.claims."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
@@ -64,12 +68,15 @@ def title(name):
 
 
 def _schemas(in_ci):
-    return [pytest.param(name, id=title(name), marks=() if name == in_ci else pytest.mark.long) for name in RELEASES]
+    """Return the releases up to `in_ci`, which the system tier runs."""
+    names = [name for name, (schema, _) in RELEASES.items() if schema <= RELEASES[in_ci][0]]
+    return [pytest.param(name, id=title(name), marks=() if name == in_ci else pytest.mark.long) for name in names]
 
 
 SCHEMAS = _schemas(PREVIOUS)
 with_migration = pytest.mark.parametrize("release", _schemas(MIGRATED), indirect=True)
 """Marks a test of the migrations themselves. The system tier runs it with `MIGRATED` in place of `PREVIOUS`."""
+before_services = pytest.mark.parametrize("release", _schemas(BEFORE_SERVICES), indirect=True)
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.compat.deployment import copies, deploy, in_stream
-from tests.compat.releases import TREE, with_migration
+from tests.compat.releases import TREE, before_services
 from tests.harness.facts import Facts
 from tests.harness.temporary_roles import role
 from tests.servers.base import wait_until
@@ -17,7 +17,7 @@ select array(select s::text from relay.sinks s order by 1), array(select r::text
 """
 
 
-@with_migration
+@before_services
 def test_teams_upgrade_at_different_times(release, database_url, tmp_path, redis_url, redis_client):
     if release.schema == 2:
         pytest.skip("its commands do not start on a later schema")
@@ -60,7 +60,7 @@ def test_teams_upgrade_at_different_times(release, database_url, tmp_path, redis
     assert shop.must(TREE, "apply").stdout == "no difference\n"
 
 
-@with_migration
+@before_services
 def test_an_earlier_apply_changes_no_kind_of_row(release, database_url, tmp_path):
     if release.schema < 43:
         pytest.skip("it lacks an option that the chart uses")
@@ -85,7 +85,7 @@ def test_an_earlier_apply_changes_no_kind_of_row(release, database_url, tmp_path
         assert (refused.returncode, refused.stderr, shop.sql(CONFIGURATION)) == (1, Facts("upgrade"), before)
 
 
-@with_migration
+@before_services
 def test_an_earlier_relay_gets_no_message_of_a_named_service(release, database_url, tmp_path, redis_url, redis_client):
     if release.schema < 20:
         pytest.skip("it does not register its sinks")
@@ -119,7 +119,7 @@ def test_an_earlier_relay_gets_no_message_of_a_named_service(release, database_u
         billing.must(TREE, "apply")
 
 
-@with_migration
+@before_services
 @pytest.mark.parametrize(("name", "table"), [("jobs", "ours"), ("renamed", "theirs")], ids=["name", "table"])
 def test_an_earlier_relay_runs_no_adoption_of_a_named_service(release, database_url, tmp_path, name, table):
     if release.schema < 47:
@@ -144,7 +144,7 @@ def test_an_earlier_relay_runs_no_adoption_of_a_named_service(release, database_
     assert shop.sql(f"select count(*) from {table}") == [(1,)]
 
 
-@with_migration
+@before_services
 def test_an_earlier_relay_with_manual_grants_keeps_running(release, database_url, tmp_path):
     shop = deploy(release, database_url, tmp_path, {"shop": {"type": "file"}})
     if release.schema == 2:

@@ -18,13 +18,13 @@ from itertools import pairwise
 from pathlib import Path
 
 from benchmarks.report import Report
-from tests.crash import faults
+from tests.crash import bridge, faults
 from tests.crash.brokers import ALL, Broker, Copy, brokers
 from tests.crash.load import Writers
 from tests.crash.relays import LEASE_S, Launch, Relays
 from tests.harness.snapshots import snapshot_held
-from tests.servers.base import wait_until
-from tests.servers.postgres import migrate, new_cluster, new_database
+from tests.servers.base import autocommit, wait_until
+from tests.servers.postgres import DEFAULT_VERSION, migrate, new_cluster, new_database
 from tests.servers.profile import LOCAL, Profile, add_option
 from tests.servers.proxy import FaultProxy
 
@@ -52,48 +52,64 @@ def main() -> None:
     parser.add_argument("--rate", type=int, default=100, help="messages written a second")
     parser.add_argument("--keep", action="store_true", help="leave benchmarks/results alone")
     parser.add_argument("--snapshot", action="store_true", help="hold a snapshot all the time")
+    parser.add_argument("--bridge", action="store_true", help="write to a bridged table, and restrict the relays' role")
+    parser.add_argument("--postgres", type=int, default=DEFAULT_VERSION, help="version")
     add_option(parser)
     asked = parser.parse_args()
     print(f"crash test: {asked.kills} kills, seed {asked.seed}", flush=True)
     report = Report("crash", module="tests.crash", save=not asked.keep)
     with (
         brokers(asked.sinks.split(","), asked.profile) as sinks,
-        database(asked.profile) as url,
+        database(asked.profile, asked.postgres) as url,
+        bridge.installed(url) if asked.bridge else nullcontext() as bridge_url,
         snapshot_held(url) if asked.snapshot else nullcontext(),
         tempfile.TemporaryDirectory() as folder,
     ):
         relays, written = run(
-            asked.kills, asked.rate, random.Random(asked.seed), sinks, url, Path(folder), asked.profile
+            asked.kills, asked.rate, random.Random(asked.seed), sinks, url, Path(folder), asked.profile, bridge_url
         )
         report.add("kills", asked.kills, "relays", versus=f"seed {asked.seed}")
         # Were it fewer, the test would not show what it is for.
         report.add("killed while holding messages", relays.killed_holding, "relays", at_least=asked.kills / 3)
         report.add("frozen while holding messages", relays.frozen_holding, "relays")
         report.add("committed", len(written), "messages", versus=f"to each of {len(sinks)} sinks")
+        for path, rows in bridge.rows_by_path(url).items() if asked.bridge else ():
+            report.add(f"on the {path} path", rows, "rows", at_least=1)
         for sink in sinks:
             count(report, sink, written)
     report.finish()
 
 
 @contextmanager
-def database(profile: Profile = LOCAL) -> Iterator[str]:
-    with new_cluster() as cluster, cluster.run(**profile.postgres), new_database(cluster.url()) as url:
+def database(profile: Profile = LOCAL, version: int = DEFAULT_VERSION) -> Iterator[str]:
+    with new_cluster(version) as cluster, cluster.run(**profile.postgres), new_database(cluster.url()) as url:
         migrate(url)
         yield url
 
 
 def run(
-    kills: int, rate: int, chance: random.Random, sinks: list[Broker], url: str, folder: Path, profile: Profile
+    kills: int,
+    rate: int,
+    chance: random.Random,
+    sinks: list[Broker],
+    url: str,
+    folder: Path,
+    profile: Profile,
+    bridge_url: str | None,
 ) -> tuple[Relays, set[int]]:
-    """Go through it all; the relays, and the numbers of the messages that were committed."""
+    """Go through it all; the relays, and the numbers of the messages that were committed.
+
+    Args:
+        bridge_url: the relays' URL if the messages are written to a bridged table.
+    """
     routes = "".join(f'[[routes]]\nkind = "crash"\nsink = "{sink.name}"\n' for sink in sinks)
     sections = (sink.configuration() + COMMON.format(send=sink.send_s, lease=LEASE_S * sink.send_s) for sink in sinks)
-    text = HEAD + "".join(sections) + routes
+    text = HEAD + "".join(sections) + routes + (bridge.ADOPTION if bridge_url else "")
     (folder / "relay.toml").write_text(text, encoding="utf-8")
     with (
         FaultProxy.before(url, profile.database_s) as database,
-        Relays(url, launches(folder / "relay.toml", database.url(url)), chance) as relays,
-        Writers(url, rate, chance.random(), profile) as writers,
+        Relays(url, launches(folder / "relay.toml", database.url(bridge_url or url)), chance) as relays,
+        Writers(url, rate, chance.random(), profile, bridge.TABLE if bridge_url else "relay.outbox") as writers,
     ):
         for number in range(kills):
             disturb(relays, database, sinks, chance)
@@ -105,8 +121,15 @@ def run(
         for sink in sinks:
             sink.recover()
         database.resume()
+        if bridge_url:
+            drain_table(relays, url)
         drain(relays)
         return relays, writers.committed
+
+
+def drain_table(relays: Relays, url: str) -> None:
+    with autocommit(url) as conn:
+        wait_until(lambda: relays.keep_alive() or not conn.execute(bridge.WAITING).rowcount, timeout=300, interval=0.5)
 
 
 def drain(relays: Relays) -> None:

@@ -25,9 +25,11 @@ class Writers:
     Args:
         rate: messages a second, of all together.
         seed: of their choices.
+        table: where they insert.
     """
 
-    def __init__(self, url: str, rate: int, seed: float, profile: Profile = LOCAL) -> None:
+    def __init__(self, url: str, rate: int, seed: float, profile: Profile = LOCAL, table: str = "relay.outbox") -> None:
+        self._insert = f"insert into {table} (kind, key, payload) values ('crash', %s, %s)".encode()
         self._profile = profile
         self.committed: set[int] = set()
         self._url = url
@@ -67,10 +69,7 @@ class Writers:
         numbers = [next(self._numbers) for _ in range(chance.randint(1, 20))]
         for number in numbers:
             key = f"{writer}-{chance.randrange(KEYS)}"
-            conn.execute(
-                "insert into relay.outbox (kind, key, payload) values ('crash', %s, %s)",
-                [key, self._profile.padded(json.dumps([number, key]))],
-            )
+            conn.execute(self._insert, [key, self._profile.padded(json.dumps([number, key]))])
         if chance.random() < ROLLED_BACK:
             conn.rollback()
         else:

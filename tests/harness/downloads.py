@@ -100,7 +100,15 @@ DOWNLOADS = PROMISES | {
     "gevent and eventlet, from PyPI, whose patches an application may apply": [(python_with, None, *GREEN_THREADS)],
     "Earlier releases of ours, from git history and PyPI, for upgrades": [
         (releases.install, name)
-        for name in dict.fromkeys([releases.PREVIOUS, releases.MIGRATED, releases.LOCKED, releases.BEFORE_LOCK_ORDER])
+        for name in dict.fromkeys(
+            [
+                releases.PREVIOUS,
+                releases.MIGRATED,
+                releases.LOCKED,
+                releases.BEFORE_SERVICES,
+                releases.BEFORE_LOCK_ORDER,
+            ]
+        )
     ],
 }
 """By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""

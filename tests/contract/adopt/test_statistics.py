@@ -14,6 +14,8 @@ from tests.harness.libraries.pgboss import PgBossSide
 from tests.harness.libraries.procrastinate import ProcrastinateSide
 from tests.harness.libraries.river import RiverSide
 from tests.harness.libraries.solid_queue import SolidQueueSide
+from tests.harness.sql_path import ROW_ID, Paths
+from tests.integration.adopt.own_table.conftest import drain
 from tests.servers.base import autocommit
 from tests.servers.postgres import every_postgres
 
@@ -46,6 +48,7 @@ SHAPES = {
     ),
 }
 SENT = "insert into jobs (status) select 'sent' from generate_series(1, {});"
+BURST = "insert into jobs select from generate_series(1, 6000)"
 STATISTICS = {
     "empty": SENT.format(1) + "delete from jobs; commit; analyze jobs",
     "never analyzed": "",
@@ -53,35 +56,60 @@ STATISTICS = {
 }
 
 
-def pages_per_job(url, conn, adoption, jobs):
-    """Move the jobs that `conn` has written, and return the pages read in the application's tables and indexes."""
+def pages_per_job(url, conn, adoption, jobs, write_later=None, path="python"):
+    """Move the jobs that `conn` has written, and return the pages read in the application's tables and indexes.
+
+    With `write_later`, the mover first polls the empty table until PostgreSQL keeps a plan. That SQL adds the jobs.
+    """
 
     def pages():
         database.query("select pg_stat_force_next_flush() is null")
         return database.query(f"select sum(pg_stat_get_blocks_fetched(oid))::int from {USER_TABLES}")[0][0]
 
-    conn.execute("select pg_stat_force_next_flush()")
     with closing(Database(url, brief=True)) as database:
-        mover, before = SteppedMover(adoption, database, wait=bool), pages()
-        while not mover.idle:
-            mover.round()
-            assert mover.trouble is None
-        assert mover.moved == jobs
+        paths = Paths()
+        mover = SteppedMover(adoption, database, wait=bool, count_rows=paths)
+        if write_later:
+            for _ in range(15):
+                mover.round()
+            conn.execute(write_later)
+        conn.execute("select pg_stat_force_next_flush()")
+        before = pages()
+        drain(mover)
+        assert paths == {path: jobs}
         return (pages() - before) / jobs
+
+
+def custom_adoption(outbox, settings):
+    adoption = {"library": "table", "table": "jobs", "sink": "main", "kind_is": "Job", "run_at": "run_at"}
+    outbox.configure(
+        adopt={"jobs": adoption | {"native_workers": "none", "ahead": 10_000, "shared_rate": 0} | settings}
+    )
+    return load(None, outbox.environment).adopt["jobs"]
 
 
 @pytest.mark.parametrize("statistics", STATISTICS)
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_custom_table(outbox, shape, statistics):
     indexes, settings = SHAPES[shape]
-    adoption = {"library": "table", "table": "jobs", "sink": "main", "kind_is": "Job", "run_at": "run_at"}
-    outbox.configure(
-        adopt={"jobs": adoption | {"native_workers": "none", "ahead": 10_000, "shared_rate": 0} | settings}
-    )
+    adoption = custom_adoption(outbox, settings)
     with autocommit(outbox.url) as conn:
-        for sql in (TABLE + indexes, STATISTICS[statistics], "insert into jobs select from generate_series(1, 6000)"):
+        for sql in (TABLE + indexes, STATISTICS[statistics], BURST):
             conn.execute(sql)
-        pages = pages_per_job(outbox.url, conn, load(None, outbox.environment).adopt["jobs"], 6000)
+        pages = pages_per_job(outbox.url, conn, adoption, 6000)
+    assert pages < (24 if "done" in settings else 14)
+
+
+@pytest.mark.parametrize("has_idled", [False, True], ids=["at once", "after idle polls"])
+@pytest.mark.parametrize("statistics", STATISTICS)
+@pytest.mark.parametrize("shape", [shape for shape in SHAPES if shape != "cut-over"])
+def test_the_sql_path(outbox, shape, statistics, has_idled):
+    indexes, settings = SHAPES[shape]
+    adoption = custom_adoption(outbox, settings | {"message_id": ROW_ID})
+    with autocommit(outbox.url) as conn:
+        for sql in (TABLE + indexes, STATISTICS[statistics], "" if has_idled else BURST):
+            conn.execute(sql)
+        pages = pages_per_job(outbox.url, conn, adoption, 6000, BURST if has_idled else None, path="sql")
     assert pages < (24 if "done" in settings else 14)
 
 

@@ -1,11 +1,14 @@
-"""The three ways in: an insert into `relay.outbox`, the capture trigger, and an adoption."""
+"""The ways in: an insert into `relay.outbox`, the capture trigger, and an adoption on either of its paths."""
 
+import json
 from collections import defaultdict
 
 import pytest
 
 from tests.harness.outbox import LONG_LEASE
+from tests.harness.sql_path import IS_SQL_PATH, ROW_ID, restricted_role
 from tests.servers.base import autocommit, wait_until
+from tests.servers.postgres import OLDEST_VERSION
 
 COLUMNS = "kind text not null, key text, payload jsonb not null, created_at timestamptz default now()"
 TABLES = {
@@ -20,10 +23,12 @@ TABLES = {
         create trigger relay_wake after insert on events execute function relay.wake_adoption()
     """,
 }
+TABLES["sql path"] = f"{TABLES['adoption']}; alter table events add in_sql boolean"
 ADOPTION = {
     "library": "table", "table": "events", "sink": "main", "native_workers": "none", "kind": "kind", "key": "key",
     "created_at": "created_at", "empty": ["published_at"], "done": {"published_at": "now()"},
 }  # fmt: skip
+SQL_PATH = {"message_id": ROW_ID, "done": {"published_at": "now()", "in_sql": IS_SQL_PATH}}
 WRITE = """
 insert into events (kind, key, payload)
 select %(kind)s::text, %(kind)s::text || n %% %(keys)s, to_json(n) from generate_series(%(first)s::int, %(last)s) n
@@ -35,15 +40,19 @@ class Entry:
 
     def __init__(self, outbox, way):
         self.outbox, self.way = outbox, way
+        self.is_polled = way in ("adoption", "sql path")
+        self.relay_url = outbox.url
         self._written = defaultdict(list)
         self._last = 0
         outbox.sql(TABLES[way])
 
     def configure(self, sinks=None, routes=None, ahead=None, adoption=None, **keys):
-        adoption = ADOPTION | {"ahead": ahead, "sink": None if routes else "main"} | (adoption or {})
-        adopt = {"events": {key: value for key, value in adoption.items() if value}} if self.way == "adoption" else None
+        path = SQL_PATH if self.way == "sql path" else {}
+        adoption = ADOPTION | path | {"ahead": ahead, "sink": None if routes else "main"} | (adoption or {})
+        adopt = {"events": {key: value for key, value in adoption.items() if value}} if self.is_polled else None
         keys = {"order": "key", "batch_messages": 500, "lease": LONG_LEASE, "send_timeout": "15s", **keys}
         self.outbox.configure(sinks, routes=routes, adopt=adopt, database={"timeout": "30s"}, **keys)
+        self.outbox.environment["RELAY_DATABASE"] = json.dumps({"url": self.relay_url, "timeout": "30s"})
 
     def write(self, count, kind="good", keys=50, conn=None):
         """Write events in one statement. Each kind has its own keys."""
@@ -62,9 +71,23 @@ class Entry:
         assert sorted(arrived(), key=lambda event: event[0]) == sorted(written)
 
 
-@pytest.fixture(params=TABLES)
+def pytest_generate_tests(metafunc):
+    if "entry" in metafunc.fixturenames:
+        cases = [pytest.param(way, None, id=way) for way in TABLES]
+        cases.append(pytest.param("sql path", OLDEST_VERSION, id="sql path, oldest", marks=pytest.mark.long))
+        metafunc.parametrize(("entry", "postgres"), cases, indirect=True)
+
+
+@pytest.fixture
 def entry(request, outbox):
-    return Entry(outbox, request.param)
+    """On the SQL path, relays and commands have a restricted role."""
+    entry = Entry(outbox, request.param)
+    if entry.way != "sql path":
+        yield entry
+        return
+    with restricted_role(outbox.url, "events", SQL_PATH["done"]) as entry.relay_url:
+        yield entry
+    assert outbox.sql("select count(*) from events where not in_sql") == [(0,)], "rows have taken the Python path"
 
 
 @pytest.fixture(params=[2500, pytest.param(25_000, marks=pytest.mark.long)])

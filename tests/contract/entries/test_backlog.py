@@ -75,7 +75,7 @@ def test_a_message_for_an_unknown_sink_does_not_hide_the_rows_of_a_routed_table(
 
 
 def test_commands_reach_the_whole_backlog_or_name_the_table_that_they_miss(entry, many):
-    outbox, is_polled = entry.outbox, entry.way == "adoption"
+    outbox, is_polled = entry.outbox, entry.is_polled
     entry.configure({"main": {"rate": "1/h"}, "other": {}})
     entry.write(many, "wrong")
     with outbox.relay():

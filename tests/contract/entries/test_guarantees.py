@@ -136,7 +136,7 @@ def test_an_outage_loses_nothing_and_uses_no_attempts(entry, many):
 
 
 def test_events_can_be_cancelled_and_postponed_while_the_broker_is_down(entry, redis_url, redis_client):
-    outbox, table = entry.outbox, "events" if entry.way == "adoption" else "relay.outbox"
+    outbox, table = entry.outbox, "events" if entry.is_polled else "relay.outbox"
     with FaultProxy.before(redis_url) as proxy:
         sink = {"type": "redis-stream", "url": proxy.url(redis_url), "stream": "events"}
         entry.configure({"main": sink}, adoption={"run_at": "run_at", "order": ["id"]})

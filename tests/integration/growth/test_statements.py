@@ -13,7 +13,7 @@ from tests.integration.growth.work import Work, working
 from tests.servers.postgres import new_database
 
 SMALL, LARGE = 3_000, 24_000
-STEPS = (Work.look, Work.deliver, Work.operate, Work.cut_over, Work.reconfigure, Work.find_oldest)
+STEPS = (Work.look, Work.deliver, Work.operate, Work.cut_over, Work.bridge, Work.reconfigure, Work.find_oldest)
 MESSAGES_A_PAGE = 35
 BUFFERS_AN_UPDATE = 20
 MOST_PASSES = 4

@@ -36,6 +36,7 @@ from relay.write.checks import new_job_id
 from tests.harness.cutover import TABLE
 from tests.harness.dashboard import Stage, links, next_page, staged
 from tests.harness.maintenance import maintain
+from tests.harness.sql_path import Paths
 from tests.harness.walk import CONFIGURATION, taken, walk
 
 ADOPTION = """
@@ -49,7 +50,17 @@ ahead = 100
 
 [cutover.jobs]
 shadow = "marked"
+
+[adopt.events]
+library = "table"
+table = "events"
+sink = "rows"
+native_workers = "none"
+kind_is = "event"
+message_id = { sql = "id /* move in SQL */" }
+ahead = 100
 """
+EVENTS = "create table events (id uuid primary key default gen_random_uuid(), payload jsonb default '1')"
 BOUNDS = {
     "relay.dashboard.lists.WINDOW": 300,
     "relay.dashboard.lists.SEARCH_S": 0.0,
@@ -288,6 +299,13 @@ class Work:
         self.command("verify jobs", exits=(0, 3))
         self.command("cutover rollback jobs --yes")
 
+    def bridge(self):
+        """Move a few rows on the SQL path."""
+        self.stage.sql("insert into events select from generate_series(1, 5)")
+        paths = Paths()
+        SteppedMover(self.settings.adopt["events"], self.database, wait=lambda _: False, count_rows=paths).round()
+        assert paths == {"sql": 5}
+
     def reconfigure(self):
         """Give the ordered sink's kinds to another one, and change the shards."""
         file = self.stage.folder / "commands" / "relay.toml"
@@ -339,6 +357,7 @@ def working(url, folder):
             stack.enter_context(patch(name, bound))
         stage = stack.enter_context(staged(url, folder))
         stage.sql(TABLE)
+        stage.sql(EVENTS)
         settings = load(file, {"RELAY_DATABASE_URL": url})
         database = stack.enter_context(closing(Database(url)))
         apply(database, settings)

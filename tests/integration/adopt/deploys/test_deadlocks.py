@@ -14,6 +14,7 @@ from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
+from tests.harness.sql_path import ROW_ID
 from tests.harness.table_migration import WAITERS, migrate_during
 from tests.integration.adopt.deploys.application import KEPT, KEYS, TABLE
 from tests.integration.adopt.own_table.conftest import SINK, drain
@@ -79,9 +80,10 @@ def retried(work):
     ],
     ids=["plain", "trigger", "parent", "parent with a trigger", "partition", "partition with a trigger"],
 )
-def test_a_poll_waits_for_a_migration(shop, monkeypatch, create, table, is_check_due):
+@pytest.mark.parametrize("settings", ["", f'message_id = {{ sql = "{ROW_ID["sql"]}" }}'], ids=["python", "sql"])
+def test_a_poll_waits_for_a_migration(shop, monkeypatch, create, table, is_check_due, settings):
     monkeypatch.setattr("relay.adopt.polling.poller.TABLE_CHECK_INTERVAL_S", 0.0 if is_check_due else 3600.0)
-    mover = bridge(shop, create)
+    mover = bridge(shop, create, settings)
     shop.sql(ADD.format(3))
     assert migrate_during(shop.url, table, lambda: wait_until(lambda: mover.run_round() and mover.moved == 3))
 

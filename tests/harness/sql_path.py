@@ -1,0 +1,36 @@
+"""Settings and probes for bridges that move their rows in SQL."""
+
+from collections import Counter
+from contextlib import contextmanager
+
+from psycopg.conninfo import conninfo_to_dict
+
+from relay.adopt.libraries.custom_table.message_ids import SERVER_START, row_hash, with_mark
+from relay.adopt.libraries.sql_text import quoted
+from relay.basics.statements import statement
+from tests.harness.temporary_roles import role
+from tests.servers.base import autocommit
+
+ROW_ID = {"sql": with_mark(row_hash())}
+"""The `message_id` that `relay init` gives a table with timestamps."""
+MIXED_IDS = {"sql": with_mark(f"case when mod(id, 100) <> 0 then {row_hash(SERVER_START)} end")}
+"""A `message_id` with which every hundredth row is unusual."""
+IS_SQL_PATH = {"sql": f"starts_with(current_query(), {quoted(statement('adopt/polling/sql_transfer/move')[:24])})"}
+"""A value for `done` that records in the row whether the statement of the SQL path has finished it."""
+
+
+class Paths(Counter):
+    """A mover's `count_rows`. It equals a dict of the paths that rows have taken, with their numbers."""
+
+    def __call__(self, _adoption, rows, rows_in_sql):
+        self += Counter(sql=rows_in_sql, python=rows - rows_in_sql)
+
+
+@contextmanager
+def restricted_role(url, table, columns):
+    """The URL for a relay that may read a table, and update only these columns."""
+    with role(url, "bridge_", "login in role relay_worker") as restricted_url:
+        with autocommit(url) as conn:
+            name = conninfo_to_dict(restricted_url)["user"]
+            conn.execute(f"grant select, update ({', '.join(columns)}) on {table} to {name}".encode())
+        yield restricted_url

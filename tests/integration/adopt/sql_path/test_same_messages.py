@@ -1,0 +1,160 @@
+"""The SQL path writes the messages that the Python path writes, for generated rows and settings."""
+
+import json
+import random
+from uuid import UUID
+
+import pytest
+
+from relay.adopt.libraries.custom_table.message_ids import row_hash, with_mark
+from tests.integration.adopt.own_table.conftest import drain
+from tests.integration.adopt.sql_path.conftest import TABLE, oldest_and_newest
+from tests.servers.base import autocommit
+
+pytestmark = [oldest_and_newest, pytest.mark.usefixtures("no_pauses")]
+
+ROWS = 80
+UNUSUAL = 0.04
+"""The chance that a column gets one of its unusual values."""
+COLUMNS = """
+id bigint not null, tenant text not null default 'a', kind text, key text, queue text, payload {payload},
+headers {headers}, own_id text, attempts integer, max_attempts integer, priority integer, run_at timestamptz,
+local_time timestamp, created_at timestamptz, status text not null default 'new', primary key ({key})
+"""
+SHAPES = {
+    "plain": "create table events ({columns})",
+    "trigger": """
+        create table events ({columns});
+        create trigger t before update or delete on events for each statement execute function public.nothing()
+    """,
+    "partitioned": """
+        create table events ({columns}) partition by hash (id);
+        create table events_0 partition of events for values with (modulus 2, remainder 0);
+        create table events_1 partition of events for values with (modulus 2, remainder 1)
+    """,
+}
+NOTHING = "create function public.nothing() returns trigger language plpgsql as 'begin return null; end'"
+TEXTS = ["a", "b", "é😀", 'it\'s "x" \\ %s {y}', " ", "relay.x", "k" * 255]
+PAST = ["2020-01-02 03:04:05.678901+02", "1969-12-31", "0001-01-01 BC", "-infinity", None]
+FUTURE = ["2999-01-01 00:00:00.000001+00", "12345-06-07"]
+NUMBERS = [None, None, 0, 1, 3, -1, 25]
+VALUES = {
+    "kind": (TEXTS, [None, "", "k" * 256]),
+    "key": ([*TEXTS, "", None], [None]),
+    "queue": ([*TEXTS, "", None], [None]),
+    "payload": (
+        [
+            *("1", "null", '""', "[]", "1.10", ' {"b" :1.50, "a":1e2, "a": "\\u00e9\\n😀"}\n', "9" * 5000),
+            *(json.dumps("x" * 3000), json.dumps(list(range(2000))), "[" * 500 + "]" * 500),
+        ],
+        [None, "[" * 501 + "]" * 501, json.dumps([{}] * 600), json.dumps("x" * 20_000)],
+    ),
+    "headers": (
+        [
+            *(None, "null", "{}", '\n {"a": 1, "a": 2}', '{"n": null, "é": [true, {"relay.deep": ""}]}'),
+            '{"price": 1.10, "long": 0.12345678901234567890123, "e": 1E+3, "zero": -0.0, "in": {"list": [2.50]}}',
+            '{"relay.shadow": "apart", "\\u0072elay.replay": 1, "relay": 1, "Relay.x": 2}',
+            '{"queue": "own", "native_id": 1, "adopted_from": 2, "native_attempts": 9, "native_max_attempts": 8}',
+            '{"big": 123456789012345678901234567890, "huge": 1e400}',
+        ],
+        ["[]", '"text"', "1", " null", json.dumps({"a": "x" * 5000}), '{"a": ' + "9" * 5000 + "}"],
+    ),
+    "attempts": (NUMBERS, [2**31 - 1, -(2**31)]),
+    "max_attempts": (NUMBERS, [2**31 - 1]),
+    "priority": (NUMBERS, [2**31 - 1]),
+    "run_at": (PAST + FUTURE, ["infinity"]),
+    "local_time": (PAST + FUTURE, ["infinity"]),
+    "created_at": (PAST + FUTURE, ["infinity"]),
+}
+"""The ordinary and the unusual values of each column."""
+ONLY_JSON = {"payload": ['"\\u0000"', '"\\ud800"'], "headers": ['{"a": "\\u0000"}', '{"a": "\\ud800"}']}
+"""Further unusual values, which jsonb cannot store."""
+CHOICES = [
+    [{"kind": "kind"}, {"kind_is": "100% 'x'"}, {"kind": {"sql": "kind || '%'"}}],
+    [{}, {"key": "key"}, {"key": {"sql": "id % 3"}}],
+    [{}, {"queue": "queue"}],
+    [{}, {"body": {"sql": "json_build_array(id, payload) -- %s"}}, {"otherwise": "raw"}],
+    [{}, {"headers": "headers"}, {"headers": "headers"}, {"headers": {"sql": "json_build_object('h', headers)"}}],
+    [{}, {"attempts": "attempts"}],
+    [{}, {"max_attempts": "max_attempts"}],
+    [
+        {"order": ["id"]},
+        {"priority": "priority", "order": ["id"]},
+        {"priority": "priority", "order": ["priority", "id"]},
+        {"priority": "priority", "order": ["-priority", "id"], "default_priority": 1},
+    ],
+    [{}, {"run_at": "run_at"}, {"run_at": "local_time", "time_zone": "Asia/Kathmandu"}],
+    [{}, {"scheduled": "now"}],
+    [{}, {"created_at": "created_at"}],
+    [{"done": "delete"}, {"done": {"status": "sent"}}, {"done": {"status": "sent", "payload": "null()"}}],
+    [{"batch_messages": 1}, {"batch_messages": 2}, {"batch_messages": 5, "batch_bytes": 4000}],
+    [{}, {"message_bytes": 15_000}],
+    [{}, {"where": "id <> 7"}, {"kinds": ["a*", "b", "100*"]}],
+]
+BASE = {"kind": None, "key": None, "headers": None, "empty": None, "state": "status", "waiting": ["new"]}
+MESSAGES = """
+select sink, shard, kind, key, payload::text, body, headers::text, message_id, run_at::text, attempts,
+       max_attempts, priority, native::text,
+       case when created_at between %s and clock_timestamp() then 'time of the move' else created_at::text end
+  from relay.outbox order by id
+"""
+
+
+def own_id(chance):
+    uuid = UUID(int=chance.getrandbits(128))
+    if chance.random() < UNUSUAL:
+        return chance.choice([None, "", f"order {uuid}", f"{{{uuid}}}", f"urn:uuid:{uuid}", f"g{uuid.hex[1:]}"])
+    return chance.choice([str(uuid), str(uuid).upper(), uuid.hex, "-".join(uuid.hex)])
+
+
+def random_row(chance, number, types):
+    row = {"id": number, "own_id": own_id(chance)}
+    for column, (ordinary, unusual) in VALUES.items():
+        extra = ONLY_JSON[column] if types.get(column) == "json" else []
+        row[column] = chance.choice(unusual + extra if chance.random() < UNUSUAL else ordinary)
+    return row
+
+
+def outcome(outbox, start, conn, settings):
+    """Fill the table and drain it. Return the messages, the rows that remain, and the paths."""
+    conn.execute("truncate events, relay.outbox; insert into events table original")
+    ((began,),) = conn.execute("select clock_timestamp()")
+    mover = start(**settings)
+    drain(mover)
+    rows = conn.execute("select t::text from events t order by id").fetchall()
+    return outbox.sql(MESSAGES, began), rows, mover.paths
+
+
+@pytest.mark.parametrize("seed", [*range(16), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(16, 100))])
+def test_both_paths_write_the_same_messages(outbox, start, seed):
+    chance = random.Random(seed)
+    types = {column: chance.choice(["json", "jsonb"]) for column in ("payload", "headers")}
+    id_columns = chance.choice([["id"], ["tenant", "id"]])
+    settings = BASE | {"id": id_columns}
+    for choices in CHOICES:
+        settings |= chance.choice(choices)
+    message_id = chance.choice([row_hash(), "own_id"])
+    rows = [random_row(chance, number, types) for number in range(ROWS)]
+    columns = COLUMNS.format(**types, key=", ".join(id_columns))
+    with autocommit(outbox.url) as conn:
+        conn.execute(f"{NOTHING}; {chance.choice([*SHAPES.values()]).format(columns=columns)}")
+        conn.execute("create table original (like events including defaults)")
+        insert = f"insert into original ({', '.join(rows[0])}) values ({', '.join(['%s'] * len(rows[0]))})"
+        conn.cursor().executemany(insert, [list(row.values()) for row in rows])
+        *expected, python_paths = outcome(outbox, start, conn, settings | {"message_id": {"sql": message_id}})
+        *found, paths = outcome(outbox, start, conn, settings | {"message_id": {"sql": with_mark(message_id)}})
+    assert found == expected, settings
+    assert (python_paths["sql"], paths["sql"] > 0) == (0, True)
+
+
+@pytest.mark.parametrize("path", ["python", "sql"])
+@pytest.mark.parametrize("column_type", ["json", "jsonb"])
+def test_the_numbers_of_headers_arrive_unchanged(outbox, start, path, column_type):
+    numbers = {"price": "1.10", "long": "0.12345678901234567890123", "nested": '{"list": [2.50, 3.0]}'}
+    headers = "{" + ", ".join(f'"{name}": {text}' for name, text in numbers.items()) + "}"
+    outbox.sql(f"{TABLE}; alter table events alter headers type {column_type}")
+    outbox.sql("insert into events (headers) values (%s)", headers)
+    mover = start() if path == "sql" else start(message_id=None)
+    drain(mover)
+    stored = dict(outbox.sql("select h.key, h.value::text from relay.outbox, jsonb_each(headers) h"))
+    assert ({name: stored[name] for name in numbers}, mover.paths) == (numbers, {path: 1})
