@@ -8,7 +8,7 @@ import pytest
 from relay.database.connection import Database
 from relay.database.migrations import Migration, migrations, newest_version, script
 from tests.compat.deployment import Deployment
-from tests.compat.releases import BEFORE_LOCK_ORDER, LOCKED, MIGRATED, TREE, install
+from tests.compat.releases import BEFORE_LOCK_ORDER, BEFORE_SERVICES, LOCKED, TREE, install
 from tests.servers.base import autocommit, wait_until
 from tests.servers.proxy import FaultProxy
 
@@ -74,13 +74,14 @@ def test_an_upgrade_gets_its_locks_at_the_first_attempt(upgrades, sinks, databas
     deployment.sql(BRIDGED_BACKLOG)
     deployment.configure(sinks | {"bridged": sinks["plain"]}, adopt={"jobs": ADOPTION})
     with busy_relays(deployment, [release] * 2, SLOW_TRANSFERS):
-        # Each script ends with our grants, which need our newest tables. An earlier release therefore migrates first.
-        deployment.must(install(MIGRATED), "migrate")
-        files = migrations()[install(MIGRATED).schema :]
+        # This release installs the lock order. Each script ends with our grants, which need our newest tables.
+        with_lock_order = install(BEFORE_SERVICES)
+        deployment.must(with_lock_order, "migrate")
+        steps = [migrations()[with_lock_order.schema :]]
         for version in range(newest_version() + 1, newest_version() + 1 + upgrades):
-            files.append(Migration(version, "later", f"alter table relay.outbox add column later_{version} integer;"))
-        for file in files:
-            deployment.sql(script([file]))
+            steps.append([Migration(version, "later", f"alter table relay.outbox add column later_{version} integer;")])
+        for files in steps:
+            deployment.sql(script(files))
             wait_for_progress(deployment, "jobs")
             wait_for_progress(deployment, "relay.outbox where sink <> 'bridged'")
 

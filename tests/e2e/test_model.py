@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.model.__main__ import arguments, decide
-from tests.servers.postgres import OLDEST_VERSION
+from tests.servers.postgres import DEFAULT_VERSION, OLDEST_VERSION
 
 LOCK_TIME_LIMIT_S = 600.0
 JOBS = [
@@ -33,7 +33,10 @@ CONSUMERS = [
     *("--steps", "move keys,kill,freeze,reload,fail jobs"),
 ]
 LONG_WORLDS = {"any sinks": ["--seed", "3", "--wheels"], "keys that move": ["--seed", "161", *CONSUMERS]}
-LONG_WORLDS["source tables, oldest"] = [*WORLDS["source tables"], "--postgres", str(OLDEST_VERSION)]
+LONG_WORLDS |= {
+    f"source tables, restricted, {version}": [*WORLDS["source tables"], "--restricted", "--postgres", str(version)]
+    for version in (OLDEST_VERSION, DEFAULT_VERSION)
+}
 SHORT = ["--seeds", "1", "--seconds", "12"]
 
 pytestmark = pytest.mark.timeout(LOCK_TIME_LIMIT_S + 60)

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from contextlib import contextmanager
+from urllib.parse import urlsplit
 
 from psycopg.conninfo import conninfo_to_dict
 
@@ -33,4 +34,6 @@ def restricted_role(url, table, columns):
         with autocommit(url) as conn:
             name = conninfo_to_dict(restricted_url)["user"]
             conn.execute(f"grant select, update ({', '.join(columns)}) on {table} to {name}".encode())
-        yield restricted_url
+        # Proxies take only URLs, and not the form with keywords.
+        parts = urlsplit(url)
+        yield parts._replace(netloc=f"{name}@{parts.netloc.rpartition('@')[2]}").geturl()

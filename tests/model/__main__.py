@@ -61,7 +61,8 @@ def search(asked: argparse.Namespace, seeds: Iterable[int], report: Report) -> N
 
 def decide(seed: int, asked: argparse.Namespace) -> Plan:
     steps = {name: STEPS[name].needs for name in asked.steps}
-    return make_plan(seed, asked.seconds, asked.sinks, steps, asked.parts, has_all_parts=asked.all_parts)
+    plan = make_plan(seed, asked.seconds, asked.sinks, steps, asked.parts, has_all_parts=asked.all_parts)
+    return replace(plan, is_restricted=asked.restricted)
 
 
 def find(name: str, seeds: Iterable[int], seconds: float, servers: Stage, report: Report) -> None:
@@ -100,6 +101,7 @@ def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
         help="run copies of the product with a bug, which must be found; all, or comma-separated: " + ", ".join(PLANTS),
     )  # fmt: skip
     parser.add_argument("--snapshot", action="store_true", help="hold a snapshot all the time")
+    parser.add_argument("--restricted", action="store_true", help="the relays' role is only a relay_worker")
     parser.add_argument("--wheels", action="store_true", help="only servers that come with Python packages")
     parser.add_argument("--postgres", type=int, default=DEFAULT_VERSION, help="version")
     parser.add_argument("--redis", default=DEFAULT_REDIS, help="version")
@@ -126,7 +128,7 @@ def again(seed: int, asked: argparse.Namespace) -> str:
     """The command that runs this seed's plan once more: what it may choose from is part of it."""
     command = ["python", "-m", "tests.model", "--seeds", 1, "--seed", seed, "--seconds", f"{asked.seconds:g}"]
     command += ["--postgres", asked.postgres, "--redis", asked.redis, *["--cloud"] * (asked.profile != LOCAL)]
-    command += ["--all-parts"] * asked.all_parts + ["--snapshot"] * asked.snapshot
+    command += ["--all-parts"] * asked.all_parts + ["--snapshot"] * asked.snapshot + ["--restricted"] * asked.restricted
     for option, every in {"sinks": SINKS, "steps": STEPS, "parts": PARTS}.items():
         if getattr(asked, option) != list(every):
             command += [f"--{option}", ",".join(getattr(asked, option))]

@@ -106,6 +106,8 @@ class Plan:
     jobs: Mapping[str, Mapping[str, Any]]
     """Keys of each local sink, in all relays. They override those of `relays`."""
     schedules: Mapping[str, Schedule]
+    is_restricted: bool = False
+    """Whether the relays have only the privileges of relay_worker."""
 
     def is_fair(self, sink: str) -> bool:
         """Whether the sink has `fair_by`: every other one in a world with turns."""

@@ -25,6 +25,8 @@ insert into public.model_adopted (sent_at) select now() from generate_series(1, 
 create table public.model_in_sql (like public.model_adopted including all, in_sql boolean);
 create trigger relay_wake after insert on public.model_in_sql execute function relay.wake_adoption();
 insert into public.model_in_sql select * from public.model_adopted;
+grant select, update (sent_at) on public.model_adopted to relay_worker;
+grant select, update (sent_at, in_sql) on public.model_in_sql to relay_worker;
 """
 _KEYS = {
     "library": "table", "native_workers": "none", "kind": "kind", "key": "key", "ahead": 200, "empty": ["sent_at"],

@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import psycopg
 from psycopg.sql import SQL, Identifier, Literal
@@ -228,9 +229,10 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None, patienc
         if source_tables.PART in plan.parts:
             source_tables.install(url)
         _set_defaults(url, plan)
-        pooler = _pooler(url)
+        relay_url = _as_worker(url) if plan.is_restricted else url
+        pooler = _pooler(relay_url)
         stack.callback(pooler.stop)
-        servers = {"postgres": url}
+        servers = {"postgres": relay_url}
         if "pooler" in plan.parts:
             pooler.start()
             servers["pooler"], _ = pooler.server
@@ -256,6 +258,14 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None, patienc
         writers = stack.enter_context(Writers(url, plan, stage.profile))
         stack.callback((gate := jobs.Gate(folder)).open)
         yield World(plan, stage, folder, url, wires, pooler, sinks, relays, writers, consumers, gate, patience_s)
+
+
+def _as_worker(url: str) -> str:
+    """Return the URL for a new member of relay_worker. The role lasts as long as the stage's cluster."""
+    name = f"worker_{uuid4().hex}"
+    with psycopg.connect(url, autocommit=True) as conn:
+        conn.execute(SQL("create role {} login in role relay_worker").format(Identifier(name)))
+    return url.replace("//postgres@", f"//{name}@")
 
 
 def _pooler(url: str) -> Restartable[tuple[str, Server]]:
