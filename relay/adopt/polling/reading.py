@@ -95,10 +95,15 @@ def read_rows(
 def jobs_of(adoption: AdoptionSettings, rows: Sequence[tuple[Any, ...]]) -> Iterator[Job | SkippedJob]:
     """Yield the jobs of `with_byte_limit`, whose rows start with the fields of `Job` and the body's size."""
     field_count, body_index = len(Job._fields), Job._fields.index("body")
+    is_full = False
     for row in rows:
+        size = row[field_count]
         if row[body_index] is not None:
             yield _build_job(row[:field_count])
-        elif problem := size_problem(adoption, size := row[field_count]):
+        elif (problem := size_problem(adoption, size)) is None:
+            is_full = True
+        # A row without a body can become a dead message, which must not overtake the rows that did not fit.
+        elif size is not None or not is_full:
             raw_job = Job._make(row[:field_count])
             empty_job = _build_job(raw_job._replace(body=b"")) if size is None else None
             remains = empty_job.remains if isinstance(empty_job, SkippedJob) else empty_job

@@ -410,6 +410,13 @@ def test_a_payload_keeps_the_text_of_its_column(outbox, start, column_type, done
     assert outbox.sql("select payload::text from relay.outbox order by id") == expected
 
 
+def test_a_row_without_a_body_does_not_overtake_rows_that_exceed_the_batch(outbox, start):
+    sizes = [900, 900, None]
+    outbox.sql("insert into events (key, payload) select 'a', to_jsonb(repeat('x', unnest(%s::int[])))", sizes)
+    drain(start(batch_bytes=1000))
+    assert outbox.sql("select headers ->> 'native_id' from relay.outbox order by id") == [("1",), ("2",), ("3",)]
+
+
 @every_postgres
 def test_a_large_batch_is_compressed_with_lz4_if_the_server_has_it(outbox, start):
     outbox.sql("insert into events (payload) select to_json(repeat('x', 200000)) from generate_series(1, 3)")

@@ -2,11 +2,13 @@
 
 import json
 import random
+from itertools import zip_longest
 from uuid import UUID
 
 import pytest
 
 from relay.adopt.libraries.custom_table.message_ids import row_hash, with_mark
+from tests.harness.sql_path import ROW_ID
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import TABLE, oldest_and_newest
 from tests.servers.base import autocommit
@@ -57,7 +59,10 @@ VALUES = {
             '{"queue": "own", "native_id": 1, "adopted_from": 2, "native_attempts": 9, "native_max_attempts": 8}',
             '{"big": 123456789012345678901234567890, "huge": 1e400}',
         ],
-        ["[]", '"text"', "1", " null", json.dumps({"a": "x" * 5000}), '{"a": ' + "9" * 5000 + "}"],
+        [
+            *("[]", '"text"', "1", " null", json.dumps({"a": "x" * 5000}), '{"a": ' + "9" * 5000 + "}"),
+            '{"a": ' + "[" * 1500 + "]" * 1500 + "}",
+        ],
     ),
     "attempts": (NUMBERS, [2**31 - 1, -(2**31)]),
     "max_attempts": (NUMBERS, [2**31 - 1]),
@@ -143,8 +148,38 @@ def test_both_paths_write_the_same_messages(outbox, start, seed):
         conn.cursor().executemany(insert, [list(row.values()) for row in rows])
         *expected, python_paths = outcome(outbox, start, conn, settings | {"message_id": {"sql": message_id}})
         *found, paths = outcome(outbox, start, conn, settings | {"message_id": {"sql": with_mark(message_id)}})
-    assert found == expected, settings
+    for found_rows, expected_rows in zip(found, expected, strict=True):
+        for found_row, expected_row in zip_longest(found_rows, expected_rows):
+            assert found_row == expected_row, json.dumps(settings)
     assert (python_paths["sql"], paths["sql"] > 0) == (0, True)
+
+
+def test_each_listed_value_takes_its_path_and_gives_the_same_message(outbox, start):
+    """Random rows can miss a value, or hide it behind another unusual one."""
+    columns = ("kind", "key", "queue", "headers", "run_at", "created_at")
+    settings = BASE | {column: column for column in columns} | {"scheduled": "now", "message_bytes": 15_000}
+    settings |= {"batch_messages": 1, "order": ["id"], "done": "delete"}
+    ordinary = [(column, value) for column in (*columns, "payload") for value in VALUES[column][0]]
+    unusual = [(column, value) for column in ("kind", "headers", "run_at", "payload") for value in VALUES[column][1]]
+    with autocommit(outbox.url) as conn:
+        conn.execute(SHAPES["plain"].format(columns=COLUMNS.format(payload="json", headers="json", key="id")))
+        conn.execute("create table original (like events including defaults)")
+        for values, path in ((ordinary, "sql"), (unusual, "python")):
+            conn.execute("truncate original")
+            for number, (column, value) in enumerate(values):
+                conn.execute("insert into original (id, kind, payload) values (%s, 'a', '1')", [number])
+                conn.execute(f"update original set {column} = %s where id = %s", [value, number])
+            *expected, _ = outcome(outbox, start, conn, settings | {"message_id": {"sql": row_hash()}})
+            *found, paths = outcome(outbox, start, conn, settings | {"message_id": ROW_ID})
+            assert (found, list(paths)) == (expected, [path])
+
+
+def test_a_head_start_that_a_finished_cutover_has_left_is_no_delay(outbox, start):
+    outbox.sql(f"{TABLE}; alter table events add run_at timestamptz default '2999-01-01'")
+    outbox.sql("insert into relay.head_starts (adoption, share, ends) values ('events', 100, '{2999-01-01}')")
+    outbox.sql("insert into events default values")
+    drain(start(run_at="run_at", scheduled="now"))
+    assert outbox.sql("select run_at from relay.outbox") == [(None,)]
 
 
 @pytest.mark.parametrize("path", ["python", "sql"])
