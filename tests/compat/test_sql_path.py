@@ -79,3 +79,14 @@ def test_an_earlier_bridge_keeps_its_ids_and_its_path(
     bridge.must(TREE if forgets == "tree" else earlier, "adopt", "forget", "events")
     assert bridge.set_up(TREE, redis_url) == message_id
     assert bridge.send_all(TREE, redis_client) == (ids, 0)
+
+
+def test_a_forced_draft_keeps_the_ids_of_an_earlier_bridge(earlier, database_url, tmp_path, redis_url, redis_client):
+    bridge = Bridge(earlier, database_url, tmp_path)
+    bridge.sql(TABLE.format("bigserial", "not null"))
+    bridge.set_up(earlier, redis_url)
+    bridge.send_all(earlier, redis_client)
+    (tmp_path / "relay.toml").unlink()
+    answers = ("--where", "sent_at is null", "--done", "set sent_at = now()", "--send", "class = topic, args = payload")
+    bridge.must(TREE, "init", "--table", "events", "--sidekiq", redis_url, *answers, "--yes", "--force")
+    assert "message_id" not in (tmp_path / "relay.toml").read_text()

@@ -94,6 +94,11 @@ def test_a_container_that_loses_its_volume_keeps_the_row_hash(team, container):
     assert ((container.volume / "relay.toml").read_text(), ROW_ID["sql"] in text) == (text, True)
 
 
+def test_the_setup_of_a_container_records_the_ids_before_any_row_moves(team, container):
+    assert container("apply", SETUP="true").returncode == 0
+    assert team.sql("table relay.message_id_styles") == [("public.jobs", True, True)]
+
+
 def test_the_mark_does_not_hide_a_column_from_the_checks(team, stream):
     team.sql(EVENTS.format(id="bigserial", payload="json", more=", event_id uuid default gen_random_uuid()"))
     team.init(*stream, *SEND, "--set", "message_id=event_id")
