@@ -13,7 +13,7 @@ from psycopg.sql import SQL, Composable, Composed
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
 from relay.adopt.libraries.custom_table import failing_rows
 from relay.adopt.libraries.custom_table.catalog import Definition, read_definition
-from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES, Checks, wrong_types
+from relay.adopt.libraries.custom_table.checks import JSON_TYPES, NUMBERS, TIMES, Checks, wrong_types
 from relay.adopt.libraries.custom_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
 from relay.adopt.libraries.custom_table.failing_rows import FailingRow
 from relay.adopt.libraries.custom_table.fragments import AND, LOCAL, TRUE, Fragments, literal_array, part
@@ -134,7 +134,7 @@ class Table(Library):
         if refusals:
             return refusals
         self._expression_types = types
-        self._has_json_body = self._types.get(self.options.body) in ("json", "jsonb")
+        self._has_json_body = self._types.get(self.options.body) in JSON_TYPES
         if not self.sql.id_columns():
             return ["id: expected SQL that names a column, got none"]
         checks = Checks(conn, self.table, Fragments(self.options, self._types))

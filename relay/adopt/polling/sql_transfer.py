@@ -12,6 +12,7 @@ import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import DEEPEST
+from relay.adopt.libraries.custom_table.checks import JSON_TYPES
 from relay.adopt.libraries.table import Table
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.limits import SinkLimits
@@ -30,7 +31,6 @@ from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff
 from relay.runtime.timers import Interval
 
-JSON_TYPES: Final = ("json", "jsonb")
 MAX_HEADER_BYTES: Final = 4000
 """The size of the largest ordinary headers. Larger ones could hold a number with more digits than Python reads."""
 FIRST_PAUSE_S: Final = 0.02
@@ -79,7 +79,7 @@ def sql_path_obstacle(
 class SqlTransfer(TableTransfer):
     """Tries the SQL path first. Its caller must handle `BatchRefused` by rolling back and trying again."""
 
-    # These rows take no memory in the relay. Smaller batches spend a fifth of their time on round trips and counts.
+    # Batches of 2,000 spend a fifth of their time on round trips and counts. `batch_bytes` still limits a fallback.
     large_batch = 5000
 
     def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None) -> None:

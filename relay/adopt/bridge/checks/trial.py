@@ -13,7 +13,7 @@ from psycopg.sql import SQL, Composable, Composed, Identifier, Literal
 
 from relay.adopt.bridge.checks.clock import with_clock
 from relay.adopt.libraries.custom_table.catalog import Definition
-from relay.adopt.libraries.custom_table.checks import expression_type
+from relay.adopt.libraries.custom_table.checks import JSON_TYPES, expression_type
 from relay.adopt.libraries.custom_table.options import Expression
 from relay.adopt.libraries.sql_text import Reference, is_one_expression, qualified_names, substitute
 from relay.basics.statements import statement
@@ -27,7 +27,6 @@ TIME_LIMIT_S: Final = 3
 TIME_TYPES: Final = ("timestamp", "timestamptz", "date")
 NUMBER_TYPES: Final = ("int2", "int4", "int8", "numeric", "float4", "float8")
 TEXT_TYPES: Final = ("text", "varchar", "bpchar")
-JSON_TYPES: Final = ("json", "jsonb")
 _GENERATED_TYPES: Final = (*TIME_TYPES, *NUMBER_TYPES, *TEXT_TYPES, *JSON_TYPES, "bool")
 
 Outcome = bool | str

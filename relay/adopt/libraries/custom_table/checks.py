@@ -17,6 +17,7 @@ from relay.adopt.library import identifier
 from relay.basics.statements import statement
 
 BODIES: Final = ("json", "jsonb", "text", "character varying", "bytea")
+JSON_TYPES: Final = ("json", "jsonb")
 NUMBERS: Final = ("bigint", "integer", "smallint")
 TIMES: Final = (ZONED, LOCAL)
 TYPES: Final[Mapping[str, tuple[str, ...]]] = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, TypeGuard
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
 
@@ -216,7 +216,7 @@ class TableOptions(LibraryOptions):
             )
 
 
-def is_marked(message_id: Source | None) -> bool:
+def is_marked(message_id: Source | None) -> TypeGuard[Expression]:
     """Return whether a value of `message_id` selects the SQL path."""
     return isinstance(message_id, Expression) and has_mark(message_id.sql)
 
@@ -230,7 +230,7 @@ def own_id_of(message_id: Source | None) -> Source | None:
     """Return a value of `message_id` without its mark; None if it is a row hash."""
     if row_hash_in(message_id):
         return None
-    if not (isinstance(message_id, Expression) and has_mark(message_id.sql)):
+    if not is_marked(message_id):
         return message_id
     sql = without_mark(message_id.sql)
     tokens = code_tokens(sql)
