@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from sinks.base import Number
@@ -26,8 +27,8 @@ def has_fraction(headers: Mapping[str, Any]) -> bool:
 
 def exact_json(headers: Mapping[str, Any]) -> str:
     """Return the headers as JSON in ASCII, with the original digits of each number."""
-    try:
-        return digits_kept(headers, ascii_only=True)
-    except (RecursionError, ValueError):
-        # Such headers are too deep or contain NaN, so their message is refused later, with the reason.
-        return json.dumps(headers)
+    # `digits_kept` is slower. It fails for headers that are too deep or contain NaN, whose message is refused later.
+    if has_fraction(headers):
+        with suppress(RecursionError, ValueError):
+            return digits_kept(headers, ascii_only=True)
+    return json.dumps(headers)
