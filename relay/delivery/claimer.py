@@ -22,6 +22,7 @@ from relay.delivery.sender import Sender
 from relay.errors import RelayError
 from relay.runtime.timers import Interval, period_s
 from relay.telemetry.metrics import Metrics
+from sinks.contract.sources import BrokerLease
 
 SLOW_CLAIM_SHARE = 0.1
 """If a claim has taken more than this fraction of the lease, the next claim does not share a round trip with a settle.
@@ -120,7 +121,10 @@ class Claimer:
         Any thread may call this.
         """
         context, resources = Context(), ExitStack()
-        lease = resources.enter_context(self._leases.renewing(claim, self._shared.settings.lease, requested_at))
+        settings = self._shared.settings
+        # A job must have stopped by the end of its lease, when another relay may start it.
+        share = BrokerLease.SHARE if settings.runs_jobs else 1.0
+        lease = resources.enter_context(self._leases.renewing(claim, settings.lease, requested_at, share))
         context.run(resources.enter_context, self._metrics.traces.batch(claim, requested_at))
         context.run(self._metrics.took, "claim", claim.sink, requested_at)
         return ActiveClaim(claim, purpose, time.monotonic(), lease, context, resources)

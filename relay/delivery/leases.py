@@ -1,8 +1,8 @@
 """The leases that this process holds, and the heartbeat thread that renews them.
 
 A lease is lost when its claim is gone from the database, or when no renewal has succeeded for its whole length: by then
-another relay may have the messages. The worker then stops sending. The worker may still try to settle the claim, and
-only the database decides whether that settle is allowed.
+another relay may have the messages. A job takes time to stop, so its lease is lost a little earlier. The worker then
+stops sending. It may still try to settle the claim, and only the database decides whether that settle is allowed.
 """
 
 from __future__ import annotations
@@ -31,12 +31,13 @@ REMEMBERED_LEASES: Final = 10
 
 
 class Lease:
-    """The lease of one claim, timed by this process's monotonic clock."""
+    """The lease of one claim, timed by this process's monotonic clock. See `Leases.renewing` for the arguments."""
 
-    def __init__(self, claim: Claim, seconds: float, requested_at: float) -> None:
+    def __init__(self, claim: Claim, seconds: float, requested_at: float, share: float = 1.0) -> None:
         self.claim = claim
         self.seconds = seconds
-        self._valid_until = requested_at + seconds
+        self._usable_s = share * seconds
+        self._valid_until = requested_at + self._usable_s
         self._lost = False
         self.thread = threading.current_thread()
         """The thread that has made the claim."""
@@ -45,7 +46,7 @@ class Lease:
 
     def renewed(self, requested_at: float) -> None:
         """Restart the lease at `requested_at`, the `time.monotonic()` from before the renewal was requested."""
-        self._valid_until = requested_at + self.seconds
+        self._valid_until = requested_at + self._usable_s
 
     def lose(self) -> None:
         self._lost = True
@@ -70,14 +71,15 @@ class Leases:
         self._losing_until: dict[str, float] = {}
 
     @contextmanager
-    def renewing(self, claim: Claim, seconds: float, requested_at: float) -> Iterator[Lease]:
+    def renewing(self, claim: Claim, seconds: float, requested_at: float, share: float = 1.0) -> Iterator[Lease]:
         """Have the heartbeat renew a claim's lease while the block runs.
 
         Args:
             seconds: the length of the lease.
             requested_at: `time.monotonic()` from before the claim was requested.
+            share: the fraction of `seconds` after which the lease counts as lost, unless it is renewed.
         """
-        lease = Lease(claim, seconds, requested_at)
+        lease = Lease(claim, seconds, requested_at, share)
         with self._lock:
             self._active[claim.token] = lease
         try:
