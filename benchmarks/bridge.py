@@ -21,7 +21,7 @@ from benchmarks.report import Report, arguments
 from benchmarks.stage import PAYLOAD_BYTES
 from relay.adopt.bridge.new_sink import KAFKA_COMPRESSION
 from tests.compat.releases import RELEASES, TREE, install
-from tests.harness.sql_path import ROW_ID
+from tests.harness.sql_path import row_id
 from tests.integration.adopt import procrastinate
 from tests.servers import kafka
 from tests.servers.base import autocommit, wait_until
@@ -41,7 +41,8 @@ create trigger relay_wake after insert on jobs execute function relay.wake_adopt
 ADOPTIONS = {
     "events": {
         "library": "table", "table": "events", "native_workers": "none", "kind": "topic", "key": "aggregate_id",
-        "created_at": "created_at", "empty": ["published_at"], "done": {"published_at": "now()"}, "message_id": ROW_ID,
+        "created_at": "created_at", "empty": ["published_at"], "done": {"published_at": "now()"},
+        "message_id": row_id(["created_at"], "id", "topic", "payload"),
     },
     "jobs": {
         "library": "table", "table": "jobs", "kind": "kind", "run_at": "run_at", "state": "status", "waiting": ["new"],

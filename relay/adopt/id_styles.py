@@ -51,3 +51,9 @@ def was_forgotten(database: Database, table: tuple[str, str]) -> bool:
     with suppress(ActionRequired):
         return database.query(statement("adopt/id_styles/was_forgotten"), params) == [(True,)]
     return False
+
+
+def has_wake_trigger(database: Database, table: tuple[str, str]) -> bool:
+    """Return whether a bridge has been set up for the table. Its relays may lack the privilege to record that."""
+    schema, name = table
+    return database.query(statement("adopt/id_styles/has_wake_trigger"), {"schema": schema, "table": name}) == [(True,)]

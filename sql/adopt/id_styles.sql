@@ -14,3 +14,7 @@ select s.hashes_row, s.moves_in_sql from relay.message_id_styles s where s.sourc
 select exists (select from relay.audit a
                 where a.filter ->> 'source_table' = %(table)s
                    or a.command like '%%adopt forget' and a.filter ->> 'table' in (%(table)s, %(unqualified)s))
+
+-- name: has_wake_trigger
+select exists (select from pg_trigger r join pg_class c on c.oid = r.tgrelid join pg_namespace n on n.oid = c.relnamespace
+                where r.tgname = 'relay_wake' and n.nspname = %(schema)s and c.relname = %(table)s)

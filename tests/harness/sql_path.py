@@ -6,15 +6,21 @@ from urllib.parse import urlsplit
 
 from psycopg.conninfo import conninfo_to_dict
 
-from relay.adopt.libraries.custom_table.message_ids import SERVER_START, row_hash, with_mark
+from relay.adopt.libraries.custom_table.message_ids import RowHash, with_mark
 from relay.adopt.libraries.sql_text import quoted
 from relay.basics.statements import statement
 from tests.harness.temporary_roles import role
 from tests.servers.base import autocommit
 
-ROW_ID = {"sql": with_mark(row_hash())}
-"""The `message_id` that `relay init` gives a table with timestamps."""
-MIXED_IDS = {"sql": with_mark(f"case when mod(id, 100) <> 0 then {row_hash(SERVER_START)} end")}
+
+def row_id(times, *contents):
+    """The `message_id` that `relay init` gives a table with these columns."""
+    return {"sql": with_mark(RowHash(times, contents).sql)}
+
+
+ROW_HASH = RowHash(["created_at"], ["id", "kind", "payload"]).sql
+ROW_ID = {"sql": with_mark(ROW_HASH)}
+MIXED_IDS = {"sql": with_mark(f"case when mod(id, 100) <> 0 then {RowHash([], ['id', 'kind', 'payload']).sql} end")}
 """A `message_id` with which every hundredth row is unusual."""
 IS_SQL_PATH = {"sql": f"starts_with(current_query(), {quoted(statement('adopt/polling/sql_transfer/move')[:24])})"}
 """A value for `done` that records in the row whether the statement of the SQL path has finished it."""

@@ -75,9 +75,10 @@ class ConfigFile:
             if "native_workers" not in draft.answered:
                 del keys["native_workers"]
             return self.with_migration(name, keys, draft.sink if draft.owns_sink else {})
-        adoption = section(
-            f"adopt.{name}", escaped(keys), {"native_workers": "The relay is the only reader of this table."}
-        )
+        comments = {"native_workers": "The relay is the only reader of this table."}
+        if drafted.get("message_id") != draft.keys.get("message_id"):
+            comments["message_id"] = "See relay docs reference/table.md#message-ids."
+        adoption = section(f"adopt.{name}", escaped(keys), comments)
         return "\n".join(
             filter(None, [self._named_text(), section(f"sinks.{sink}", draft.sink) * draft.owns_sink, adoption])
         )

@@ -115,6 +115,8 @@ class BridgeDraft(Draft):
             if isinstance(key, str) and key in self.definition.columns:
                 self.set("key", key)
             draft_columns(self)
+            if self.former_id_style and self.former_id_style.hashes_row:
+                self.remove("message_id")  # A column that has since become unique must not replace the row hash.
             fit_to_sink(self, self.sink)
             if self.definition.runs_untrusted_code(" ".join(strings_of(self.keys))):
                 raise ActionRequired(
@@ -246,7 +248,9 @@ class BridgeDraft(Draft):
             self.guesses.pop("headers", None)
         if changed and "left_behind" not in self.answered:
             self._draft_left_behind(before)
-        if self.file_keys is None:
+        if "message_id" in self.given_settings - self.keys.keys():
+            self._id_choice = IdChoice()  # The user has removed the setting.
+        elif self.file_keys is None:
             self._id_choice = choose_message_id(self, self.trial, self.former_id_style)
 
     def _drop_contradicted_states(self, before: Self) -> None:

@@ -5,7 +5,7 @@ A draft's settings hold only the table's own id. The row hash and the mark are a
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -14,18 +14,20 @@ import psycopg
 from relay.adopt.bridge.checks.trial import Trial, as_sql, check_sql
 from relay.adopt.id_styles import IdStyle
 from relay.adopt.libraries.custom_table.checks import REFUSALS, TIMES
-from relay.adopt.libraries.custom_table.message_ids import SERVER_START, has_mark, row_hash, with_mark
+from relay.adopt.libraries.custom_table.message_ids import WHOLE_ROW, RowHash, has_mark, with_mark
 from relay.adopt.libraries.custom_table.options import Expression, Source, is_marked, own_id_of, row_hash_in
 from relay.adopt.libraries.sql_text import is_one_expression
+from relay.adopt.libraries.table import ROW_ARGUMENT
 from relay.adopt.planning.drafts.draft import TEXTS, Draft, sql
 from relay.adopt.polling.sql_transfer import sql_path_obstacle
+from relay.config.interpolation import strings_of
 
 
 class IdChoice(NamedTuple):
     """The parts of `message_id` besides the table's own id."""
 
-    row_hash: str | None = None
-    """The SQL that stands in if the table has no id of its own."""
+    hashed_times: Sequence[str] | None = None
+    """The `times` of the row hash that stands in if the table has no id of its own; None if no hash does."""
     moves_in_sql: bool = False
 
 
@@ -39,8 +41,8 @@ def parse_message_id(value: Any) -> Source | None:
 def split_message_id(keys: Mapping[str, Any]) -> tuple[dict[str, Any], IdChoice]:
     """Return a file's settings with only the table's own id, and the rest of their `message_id`."""
     message_id = parse_message_id(keys.get("message_id"))
-    match = row_hash_in(message_id)
-    choice = IdChoice(match[0] if match else None, is_marked(message_id))
+    row_hash = row_hash_in(message_id)
+    choice = IdChoice(row_hash.times if row_hash else None, is_marked(message_id))
     own_keys = dict(keys)
     own_id = own_id_of(message_id)
     if own_id is None:
@@ -53,35 +55,39 @@ def split_message_id(keys: Mapping[str, Any]) -> tuple[dict[str, Any], IdChoice]
 def join_message_id(draft: Draft, choice: IdChoice) -> dict[str, Any]:
     """Return the draft's settings as the file has them."""
     own_id = draft.keys.get("message_id")
-    if own_id is None and choice.row_hash:
-        text = with_mark(choice.row_hash) if choice.moves_in_sql else choice.row_hash
-        return draft.keys | {"message_id": sql(text)}
+    if own_id is None and choice.hashed_times is not None:
+        text = _row_hash(draft, choice.hashed_times).sql
+        return draft.keys | {"message_id": sql(with_mark(text) if choice.moves_in_sql else text)}
+    if own_id is None or not choice.moves_in_sql:
+        return dict(draft.keys)
     # A wrong value stays as it is, so that its error names it.
     is_valid = isinstance(parse_message_id(own_id), Expression) or str(own_id) in draft.definition.columns
-    if own_id is not None and is_valid and choice.moves_in_sql and not has_mark(draft.sql_of(own_id)):
+    if is_valid and not has_mark(draft.sql_of(own_id)):
         return draft.keys | {"message_id": sql(with_mark(draft.sql_of(own_id)))}
     return dict(draft.keys)
 
 
 def choose_message_id(draft: Draft, trial: Trial, former_style: IdStyle | None) -> IdChoice:
     """Return the choice for a new section. A table that has been bridged keeps its `former_style`."""
-    if former_style is None:
+    style = former_style
+    if style is None:
         is_suitable = _suits_sql_path(draft, trial)
-        former_style = IdStyle(hashes_row=is_suitable, moves_in_sql=is_suitable)
-    return IdChoice(row_hash(_salt(draft)) if former_style.hashes_row else None, former_style.moves_in_sql)
+        style = IdStyle(hashes_row=is_suitable, moves_in_sql=is_suitable)
+    return IdChoice(_times(draft) if style.hashes_row else None, style.moves_in_sql)
 
 
-def _salt(draft: Draft) -> str | None:
-    """Return SQL for the server's start time in a row without a timestamp, as in the ids that Python derives."""
-    times = [column for column in draft.definition.columns.values() if column.type in TIMES]
-    if any(column.not_null for column in times):
-        return None
-    # The id names only a column that the bridge needs anyway, so that the application can drop the others.
-    for setting in ("created_at", "run_at"):
-        for column in times:
-            if column.name == draft.keys.get(setting):
-                return f"coalesce({column.quoted}, {SERVER_START})"
-    return SERVER_START
+def _times(draft: Draft) -> list[str]:
+    """Return the timestamp columns in which a waiting row can have a value."""
+    empty_columns = draft.columns_in(draft.keys.get("empty"))
+    columns = draft.definition.columns.values()
+    return [column.quoted for column in columns if column.type in TIMES and column not in empty_columns]
+
+
+def _row_hash(draft: Draft, times: Sequence[str]) -> RowHash:
+    sources = [draft.keys.get("id", "id"), draft.keys.get("kind"), draft.keys.get("body", "payload")]
+    if any(ROW_ARGUMENT.search(text) for text in strings_of(sources)):
+        return RowHash(times, [WHOLE_ROW])
+    return RowHash(times, [column.quoted for column in draft.columns_in(sources) if column.quoted not in times])
 
 
 def _suits_sql_path(draft: Draft, trial: Trial) -> bool:

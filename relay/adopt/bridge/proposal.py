@@ -22,7 +22,7 @@ from relay.adopt.bridge.poller_sql import without_outer_quotes
 from relay.adopt.bridge.request import Request
 from relay.adopt.bridge.service import read_all_owners
 from relay.adopt.cutover.stages import runs_as_bridge
-from relay.adopt.id_styles import PLAIN, IdStyle, recorded_style, was_forgotten
+from relay.adopt.id_styles import PLAIN, IdStyle, has_wake_trigger, recorded_style, was_forgotten
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation
 from relay.adopt.planning.toml_text import escaped
@@ -153,8 +153,10 @@ def _former_id_style(database: Database, file: ConfigFile, table: Relation) -> I
         return IdStyle.of(parse_message_id(keys.get("message_id")))
     if style := recorded_style(database, table):
         return style
-    has_been_read = read_known_names(database, ".".join(table)).previous_adoption or was_forgotten(database, table)
-    return PLAIN if has_been_read else None
+    previous_adoption = read_known_names(database, ".".join(table)).previous_adoption
+    if previous_adoption or was_forgotten(database, table) or has_wake_trigger(database, table):
+        return PLAIN
+    return None
 
 
 def _revised_table(
@@ -185,13 +187,15 @@ def _revised_table(
         return file.with_changes(sources, *trees)
 
     # An option that repeats the file's text stands for the same value, even if that text refers to a variable.
-    repeated = {
-        key: before.keys.get(key, "")
-        for key, value in request.answers.items()
-        if value == sources.at("adopt", name, key)
-    }
-    proposal = TableProposal(name, None, file, before, text_of)
-    return _with_options(proposal, request, {**address, **request.answers, **repeated})
+    answers = {**address, **request.answers}
+    for key, value in request.answers.items():
+        if value != sources.at("adopt", name, key):
+            continue
+        if key in before.keys:
+            answers[key] = before.keys[key]
+        else:
+            del answers[key]  # A row hash is not among the draft's settings.
+    return _with_options(TableProposal(name, None, file, before, text_of), request, answers)
 
 
 def _with_options(proposal: TableProposal, request: Request, answers: Mapping[str, Any]) -> TableProposal:

@@ -23,6 +23,8 @@ from psycopg.types.json import Jsonb
 from relay.adopt.cutover import rollback
 from relay.adopt.cutover.saved_rows import Shape, read_shapes
 from relay.adopt.libraries.custom_table.fragments import AND, COMMA, literal, literal_array
+from relay.adopt.libraries.custom_table.message_ids import TABLE_TYPE
+from relay.adopt.libraries.custom_table.options import Expression, row_hash_in
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
 from relay.adopt.polling.conversion import MoveMode
@@ -83,6 +85,11 @@ class _ReservedRows(Table):
         )
         jobs = identifier(*table.table)
         self._rows = _sql("rows", columns=COMMA.join(columns), jobs=jobs, places=self._ctids, native=native)
+        if row_hash := row_hash_in(table.options.message_id):
+            # The hash takes the table's name from the type of its rows, which a subquery does not have.
+            table_type = f"pg_typeof(null::{Identifier(*table.table).as_string(conn)})"
+            message_id = Expression(sql=row_hash.sql.replace(TABLE_TYPE, table_type, 1))
+            self._ordered_options = self._ordered_options.with_message_id(message_id)
 
     def names(self) -> Mapping[str, Composable]:
         return {**super().names(), "jobs": self._rows, **({"has_keys": SQL("false")} if self._any_key else {})}

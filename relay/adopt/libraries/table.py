@@ -30,7 +30,7 @@ from sinks.base import BadOption
 
 _LENGTH: Final = re.compile(r"\([\d,]+\)")
 """Matches the modifier in types such as `character varying(80)` and `timestamp(3) without time zone`."""
-_WHOLE_ROW: Final = re.compile(r"\(\s*t(\.\*)?\s*\)")
+ROW_ARGUMENT: Final = re.compile(r"\(\s*t(\.\*)?\s*\)")
 """Matches the row itself as an argument, as in `to_jsonb(t)`."""
 
 UNLOCKED_DELIVERY: Final = (
@@ -334,16 +334,15 @@ class Table(Library):
 
     @property
     def sends_whole_row(self) -> bool:
-        return isinstance(self.options.body, Expression) and bool(_WHOLE_ROW.search(self.options.body.sql))
+        return isinstance(self.options.body, Expression) and bool(ROW_ARGUMENT.search(self.options.body.sql))
 
     def unused_columns(self) -> list[str]:
         """Return the columns that no setting uses. Their values do not move with a job."""
         options = self.options
         if self.sends_whole_row:
             return []
-        used_columns = set(options.left_behind).union(
-            *(columns_of(source) for _, source in self._ordered_options.sources())
-        )
+        without_hash = self._ordered_options.with_message_id(options.own_message_id)
+        used_columns = set(options.left_behind).union(*(columns_of(source) for _, source in without_hash.sources()))
         return [name for name in self._column_types if name not in used_columns]
 
     def translate(self, job: Job) -> Content | Untranslatable:

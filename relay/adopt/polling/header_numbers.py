@@ -1,18 +1,26 @@
-"""Serializes a job's headers without changing their numbers. `json.dumps` would turn 1.10 into 1.1."""
+"""Parses and serializes a job's headers without changing their fractions. `json.dumps` would turn 1.10 into 1.1."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from sinks.base import Number
 from sinks.wire import digits_kept
 
 
+def _number(text: str) -> float:
+    # jsonb would turn 1e2 into an integer, and refuse 1e-20000.
+    return float(text) if "e" in text.lower() else Number(text)
+
+
+parse_headers: Final = json.JSONDecoder(parse_float=_number).decode
+
+
 def has_fraction(headers: Mapping[str, Any]) -> bool:
-    """Return whether the headers contain a number with a fraction or an exponent, at any depth."""
+    """Return whether the headers contain a `Number`, at any depth."""
     values = list(headers.values())
     while values:
         value = values.pop()

@@ -11,9 +11,9 @@ from psycopg.rows import tuple_row
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import Job
+from relay.adopt.polling.header_numbers import parse_headers
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
-from sinks.base import read_headers
 
 
 class SkippedJob(NamedTuple):
@@ -127,7 +127,7 @@ def _build_job(values: Sequence[Any]) -> Job | SkippedJob:
     job_id, queue, kind, body, key, run_at, attempts, max_attempts, priority, headers_json, reserved = values
     data = body.encode("utf-8", "surrogateescape") if isinstance(body, str) else bytes(body)
     try:
-        headers: Any = {} if headers_json in (None, "", "null") else read_headers(headers_json)
+        headers: Any = {} if headers_json in (None, "", "null") else parse_headers(headers_json)
     except (ValueError, RecursionError):
         headers = None
     job = Job(job_id, queue, kind or "", data, key, run_at, attempts or 0, max_attempts, priority, headers, reserved)

@@ -36,6 +36,8 @@ MAX_HEADER_BYTES: Final = 4000
 FIRST_PAUSE_S: Final = 0.02
 LONGEST_PAUSE_S: Final = 3.0
 """The bounds of the time for which the Python path goes on after a fallback. It doubles with each fallback in a row."""
+LOGGED_AFTER_FALLBACKS: Final = 10
+"""The number of fallbacks in a row at which the relay logs their cause."""
 _BRIDGE_MODE: Final = MoveMode(is_outbox=True)
 """The mode of a bridge without an unfinished cut-over or a conflicting sink."""
 _PRIORITIES: Final = {"smaller": ("high", "low"), "larger": ("low", "high"), None: (None, None)}
@@ -79,7 +81,7 @@ def sql_path_obstacle(
 class SqlTransfer(TableTransfer):
     """Tries the SQL path first. Its caller must handle `BatchRefused` by rolling back and trying again."""
 
-    # Batches of 2,000 spend a fifth of their time on round trips and counts. `batch_bytes` still limits a fallback.
+    # Larger batches spread the cost of round trips and counts. `batch_bytes` still limits a fallback.
     large_batch = 5000
 
     def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None) -> None:
@@ -109,9 +111,7 @@ class SqlTransfer(TableTransfer):
         headers_type = types.get(options.headers) if options.headers else None
         obstacle = sql_path_obstacle(conn, types.get(options.body), headers_type, self.adoption.stay_if)
         if obstacle and obstacle != self._obstacle:
-            log.warning(
-                "rows move through Python", code="sql_path_unused", adoption=self.adoption.name, reason=obstacle
-            )
+            self._log_unused(obstacle)
         self._obstacle = obstacle
         return obstacle is None
 
@@ -120,28 +120,33 @@ class SqlTransfer(TableTransfer):
         try:
             rows = self._lock_rows(conn, selection, self._move_params(selection, mode), self._move_statement)
         except STATEMENT_ERRORS as error:
-            raise self._refusal() from error
+            raise self._refusal(f"the statement fails with SQLSTATE {error.sqlstate}") from error
         if not rows:
             return Batch()
         moved = Moved._make(rows[0])
         if not moved.is_ordinary:
-            self._begin_pause()
+            self._begin_pause("each batch has an unusual row, such as one whose message id is not a UUID")
             return None
         if not moved.is_complete:
-            raise self._refusal()
+            raise self._refusal("each batch has a row without a route, or one that cannot be marked as done")
         if moved.unfinished_ids:
             self._finish_ids(conn, moved.unfinished_ids, delayed_ids=[])
         self._pause_lengths.reset()
         return Batch(moved.jobs, body_bytes=moved.body_bytes, moved_in_sql=moved.jobs)
 
-    def _refusal(self) -> BatchRefused:
+    def _refusal(self, reason: str) -> BatchRefused:
         self._was_refused = True
-        self._begin_pause()
+        self._begin_pause(reason)
         return BatchRefused()
 
-    def _begin_pause(self) -> None:
+    def _begin_pause(self, reason: str) -> None:
         # If most batches have an unusual row, trying the statement for each would read them all twice.
         self._pause.restart(self._pause_lengths.next())
+        if self._pause_lengths.failures == LOGGED_AFTER_FALLBACKS:
+            self._log_unused(reason)
+
+    def _log_unused(self, reason: str) -> None:
+        log.warning("rows move through Python", code="sql_path_unused", adoption=self.adoption.name, reason=reason)
 
     def _move_params(self, selection: Selection, mode: MoveMode) -> dict[str, Any]:
         priority_below, priority_above = _PRIORITIES[self._table.priority_direction()]

@@ -17,7 +17,8 @@ with jobs as materialized (
           window in_order as (rows unbounded preceding)) j
    where j.ordinal = 1 or coalesce(j.bytes, 0) <= %(bytes)s
 ), batch as materialized (
-  select count(*) as jobs, coalesce(sum(j.size), 0) as bytes, bool_and(j.is_ordinary is true) as is_ordinary,
+  select count(*) as jobs, coalesce(sum(j.size), 0) as bytes,
+         bool_and(j.is_ordinary is true) and count(distinct j.id collate "C") = count(*) as is_ordinary,
          case when sum(j.size) filter (where j.size > %(compressed_from_bytes)s) > %(lz4_from_bytes)s then (
 {adopt/polling/transfer/prefer_lz4}
          ) end as compression
@@ -39,14 +40,15 @@ select b.jobs, b.bytes, b.is_ordinary, {result} from batch b where b.jobs > 0
 
 -- name: is_ordinary
 -- Whether the job j, whose body has the text b.text, is certain to become a plain message with the id that it states. Only Python
--- measures the depth of JSON, and it cannot read a number with thousands of digits.
+-- measures the depth of JSON, and it cannot read a number with thousands of digits. It reads a header with an exponent as a float.
 (octet_length(b.text) <= %(message_bytes)s
  and {is_body_shallow}
  and j.id is not null and length(j.kind) between 1 and 255
  and length(j.message_id) = 32 and j.message_id collate "C" !~ '[^0-9a-fA-F]'
  and (j.run_at is null or j.run_at <= now() or j.run_at < 'infinity' and (j.run_at = any ({adopt/cutover/head_start/ends})) is not true)
  and (j.headers is null or j.headers = 'null'
-      or starts_with(ltrim(j.headers collate "C", E' \t\r\n'), '{{') and octet_length(j.headers) <= %(header_bytes)s and {are_headers_shallow}))
+      or starts_with(ltrim(j.headers collate "C", E' \t\r\n'), '{{') and octet_length(j.headers) <= %(header_bytes)s and {are_headers_shallow}
+         and j.headers collate "C" !~ '[,:[[:space:]]-?[0-9.]+[eE][-+]?[0-9]+[],}}[:space:]]'))
 
 -- name: is_shallow
 -- Whether JSON text has too few brackets to be nested too deeply.

@@ -96,6 +96,12 @@ def test_roles_that_lack_rights_or_have_too_many(system: System) -> None:
     system.cures("rights_excessive", "app has select on relay.dead")
 
 
+def test_a_relay_needs_no_privilege_on_the_record_of_id_styles(system: System) -> None:
+    url = system.role("worker", "in role relay_worker")
+    system.sql("revoke all on relay.message_id_styles from relay_worker")
+    assert not system.doctor(url=url).problems
+
+
 def test_group_role_that_is_missing(system: System) -> None:
     system.sql("alter role relay_writer rename to elsewhere")
     try:

@@ -35,7 +35,7 @@ def try_all(jobs: Composable, unguarded_sql: Fragments) -> Composed:
     """Return a statement that fails if a value cannot be computed for any unfinished job of the table `jobs`."""
     # Hashing a whole backlog would be slow, and fails only for a row of about 1 GB. A poll that fails finds that row.
     options = unguarded_sql.options
-    without_hash = replace(unguarded_sql, options=options.model_copy(update={"message_id": options.own_message_id}))
+    without_hash = replace(unguarded_sql, options=options.with_message_id(options.own_message_id))
     values = COMMA.join(value for _, value in _computed_values(without_hash))
     return _sql(
         "try_all",

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Annotated, Any, Final, Literal, TypeGuard
+from typing import Annotated, Any, Final, Literal, Self, TypeGuard
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
 
-from relay.adopt.libraries.custom_table.message_ids import ROW_HASH, has_mark, without_mark
+from relay.adopt.libraries.custom_table.message_ids import RowHash, has_mark, without_mark
 from relay.adopt.libraries.sql_text import code_tokens, is_one_expression, name_of, names_in
 from relay.adopt.library import LibraryOptions
 from sinks.base import BadOption
@@ -174,6 +174,9 @@ class TableOptions(LibraryOptions):
     def expressions(self) -> list[Expression]:
         return [source for _, source in self.sources() if isinstance(source, Expression)]
 
+    def with_message_id(self, message_id: Source | None) -> Self:
+        return self.model_copy(update={"message_id": message_id})
+
     def sources(self) -> Iterator[tuple[str, Source]]:
         """Yield a (setting, source) pair for each column and expression in the settings."""
         yield from (("order", source) for source in self.sorting if self.order)
@@ -183,8 +186,9 @@ class TableOptions(LibraryOptions):
         ):
             if (source := getattr(self, key)) is not None:
                 yield key, source
-        if source := self.own_message_id or _salt_column(self.message_id):
+        if source := self.own_message_id:
             yield "message_id", source
+        yield from (("message_id", column) for column in _hashed_columns(self.message_id))
         yield from (("id", source) for source in self.id_parts)
         yield from (("empty", source) for source in self.empty)
         yield from (("waiting" if source is self.waiting else "where", source) for source in self.conditions)
@@ -221,9 +225,9 @@ def is_marked(message_id: Source | None) -> TypeGuard[Expression]:
     return isinstance(message_id, Expression) and has_mark(message_id.sql)
 
 
-def row_hash_in(message_id: Source | None) -> re.Match[str] | None:
+def row_hash_in(message_id: Source | None) -> RowHash | None:
     """Return the row hash that a value of `message_id` consists of, without its mark; None for any other value."""
-    return ROW_HASH.fullmatch(without_mark(message_id.sql)) if isinstance(message_id, Expression) else None
+    return RowHash.parse(without_mark(message_id.sql)) if isinstance(message_id, Expression) else None
 
 
 def own_id_of(message_id: Source | None) -> Source | None:
@@ -238,9 +242,11 @@ def own_id_of(message_id: Source | None) -> Source | None:
     return column or Expression(sql=sql)
 
 
-def _salt_column(message_id: Source | None) -> str | None:
+def _hashed_columns(message_id: Source | None) -> list[str]:
     row_hash = row_hash_in(message_id)
-    return name_of(row_hash["column"] or "") if row_hash else None
+    if row_hash is None:
+        return []
+    return [name for text in (*row_hash.times, *row_hash.contents) if (name := name_of(text))]
 
 
 def columns_of(source: Source | None) -> set[str]:

@@ -2,14 +2,16 @@
 
 import pytest
 
-from relay.adopt.libraries.custom_table.message_ids import MARK, SERVER_START, row_hash, with_mark
-from tests.harness.sql_path import ROW_ID
+from relay.adopt.libraries.custom_table.message_ids import MARK, without_mark
+from tests.harness.sql_path import row_id
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
 
 EVENTS = "create table jobs (id {id} primary key, topic text not null, payload {payload} not null{more})"
 SEND = ("--where", "true", "--done", "delete", "--send", "kind = topic, body = payload")
 TIME = ", created_at timestamptz not null default now()"
-UNMARKED_ROW_ID = {"sql": row_hash()}
+CONTENTS = ("id", "topic", "payload")
+ROW_ID = row_id(["run_at"], "id", "job_class", "args")
+UNMARKED_ROW_ID = {"sql": without_mark(ROW_ID["sql"])}
 
 
 @pytest.fixture
@@ -31,20 +33,16 @@ def replace_message_id(team, value):
 @pytest.mark.parametrize(
     ("id_type", "payload", "more", "expected"),
     [
-        ("bigserial", "jsonb", TIME, ROW_ID),
-        ("bigserial", "json", "", {"sql": with_mark(row_hash(SERVER_START))}),
-        (
-            "bigserial",
-            "json",
-            ', "CreatedAt" timestamptz default now()',
-            {"sql": with_mark(row_hash(f'coalesce("CreatedAt", {SERVER_START})'))},
-        ),
+        ("bigserial", "jsonb", TIME, row_id(["created_at"], *CONTENTS)),
+        ("bigserial", "json", "", row_id([], *CONTENTS)),
+        ("bigserial", "json", ', "CreatedAt" timestamptz default now()', row_id(['"CreatedAt"'], *CONTENTS)),
+        ("bigserial", "json", ", seen timestamp, moment timestamptz", row_id(["seen", "moment"], *CONTENTS)),
         ("uuid default gen_random_uuid()", "jsonb", TIME, {"sql": f"id {MARK}"}),
         ("bigserial", "json", ", event_id text unique default gen_random_uuid()", {"sql": f"event_id {MARK}"}),
         ("bigserial", "json", ", event_id text unique default 'order ' || random()", "event_id"),
         ("bigserial", "text", TIME, None),
     ],
-    ids=["time", "no time", "nullable time", "UUID", "UUID as text", "other text", "text body"],
+    ids=["time", "no time", "nullable time", "other time", "UUID", "UUID as text", "other text", "text body"],
 )
 def test_a_new_bridge_takes_the_sql_path_if_its_rows_can(team, stream, id_type, payload, more, expected):
     team.sql(EVENTS.format(id=id_type, payload=payload, more=more))
@@ -82,6 +80,69 @@ def test_a_bridged_table_keeps_its_ids_and_its_path(team, sidekiq, message_id, e
         team.relay("adopt", "forget", "jobs")
     options = ["--force"] if "--force" in event else []
     assert message_id_after(team, *sidekiq, "--send", "queue = 'mail'", *options) == message_id
+
+
+@pytest.mark.parametrize(
+    ("more", "change"),
+    [
+        (', "CreatedAt" timestamptz default now()', 'alter "CreatedAt" set not null'),
+        (", created_at timestamptz not null default now()", "alter created_at drop not null"),
+        (f"{TIME}, event_id text default random()", "add unique (event_id)"),
+    ],
+    ids=["required time", "nullable time", "unique column"],
+)
+def test_a_change_of_constraints_does_not_change_the_ids_of_a_later_draft(team, stream, more, change):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=more))
+    text = team.file.read_text()
+    message_id = message_id_after(team, *stream, *SEND)
+    assert "md5" in message_id["sql"]
+    team.relay("run", "--drain")
+    team.sql(f"alter table jobs {change}")
+    team.file.write_text(text)
+    team.relay("adopt", "forget", "jobs")
+    assert message_id_after(team, *stream, *SEND) == message_id
+
+
+def test_a_row_that_is_sent_again_keeps_its_id_although_done_counts(team, stream, redis_client):
+    more = f"{TIME}, sent_at timestamptz, version integer not null default 0"
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=more))
+    team.sql("insert into jobs (topic, payload) values ('paid', '1')")
+    done = ("--done", "set sent_at = now(), version = version + 1")
+    assert MARK in message_id_after(team, *stream, "--where", "sent_at is null", *done, *SEND[-2:])["sql"]
+    for _ in range(2):
+        team.relay("run", "--drain")
+        team.sql("update jobs set sent_at = null")
+    (key,) = redis_client.scan_iter(_type="stream")
+    first, second = (fields[b"message_id"] for _, fields in redis_client.xrange(key))
+    assert first == second
+
+
+@pytest.mark.parametrize(
+    ("body", "contents"), [("json_build_array(payload, note)", (*CONTENTS, "note")), ("to_jsonb(t)", ("t.*",))]
+)
+def test_the_hash_follows_a_new_body_and_keeps_its_timestamps(team, stream, body, contents):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=f"{TIME}, note text"))
+    team.init(*stream, *SEND)
+    team.sql("alter table jobs add seen_at timestamptz")
+    assert message_id_after(team, *stream, "--send", f"body = {body}") == row_id(["created_at"], *contents)
+
+
+@pytest.mark.parametrize("exists", [False, True], ids=["new bridge", "existing bridge"])
+def test_an_empty_value_removes_the_row_hash(team, sidekiq, exists):
+    team.sql(JOBS + ADD_JOBS)
+    if exists:
+        assert message_id_after(team, *sidekiq) == ROW_ID
+        assert message_id_after(team, "--set", f'message_id={{ sql = "{ROW_ID["sql"]}" }}') == ROW_ID
+    assert message_id_after(team, *sidekiq, "--set", "message_id=") is None
+
+
+def test_a_bridge_that_could_record_nothing_keeps_the_ids_that_python_derives(team, stream):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=TIME))
+    text = team.file.read_text()
+    team.init(*stream, *SEND, "--set", "message_id=")
+    team.file.write_text(text)
+    team.sql("delete from relay.message_id_styles; delete from relay.source_tables")
+    assert message_id_after(team, *stream, *SEND) is None
 
 
 def test_a_container_that_loses_its_volume_keeps_the_row_hash(team, container):

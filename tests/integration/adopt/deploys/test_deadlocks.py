@@ -14,7 +14,7 @@ from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
-from tests.harness.sql_path import ROW_ID
+from tests.harness.sql_path import row_id
 from tests.harness.table_migration import WAITERS, migrate_during
 from tests.integration.adopt.deploys.application import KEPT, KEYS, TABLE
 from tests.integration.adopt.own_table.conftest import SINK, drain
@@ -30,6 +30,7 @@ kind_is = "Note"
 empty = ["sent_at"]
 done = { sent_at = "now()" }
 """
+ROW_ID = row_id([], "id", "payload")
 COLUMNS = "id bigserial, tenant int not null default 1, payload json default '[]', sent_at timestamptz"
 PLAIN = f"create table jobs ({COLUMNS}, primary key (id))"
 PARTITIONED = f"""

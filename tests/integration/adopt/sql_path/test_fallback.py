@@ -5,7 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+from structlog.testing import capture_logs
 
+from relay.adopt.libraries.custom_table.message_ids import with_mark
 from relay.adopt.polling import sql_transfer
 from tests.harness.sql_path import ROW_ID, restricted_role
 from tests.integration.adopt.own_table.conftest import drain
@@ -121,8 +123,9 @@ def test_an_update_that_races_with_a_poll_costs_at_most_that_batch(outbox, start
         "alter table events enable row level security; create policy p on events for select using (true);"
         "create policy u on events for update using (true) with check (false)",
         "alter table events drop constraint events_pkey; insert into events (id, sent_at) values (1, now())",
+        "alter table events drop constraint events_pkey; insert into events (id) values (1)",
     ],
-    ids=["row security", "a shared id"],
+    ids=["row security", "an id shared with a sent row", "an id shared within the batch"],
 )
 def test_nothing_is_copied_if_a_row_cannot_be_finished(outbox, start, obstacle):
     outbox.sql(ADD, 1)
@@ -132,6 +135,16 @@ def test_nothing_is_copied_if_a_row_cannot_be_finished(outbox, start, obstacle):
         assert mover.run_round().problem
         mover.database.close()
     assert outbox.count() == 0
+
+
+@pytest.mark.usefixtures("no_pauses")
+@pytest.mark.parametrize(("batches", "warnings"), [(9, 0), (25, 1)])
+def test_a_lasting_fallback_is_logged_once(outbox, start, batches, warnings):
+    outbox.sql(ADD, batches)
+    mover = start(message_id={"sql": with_mark("'order ' || id")}, batch_messages=1)
+    with capture_logs() as lines:
+        drain(mover)
+    assert (mover.paths, [line["code"] for line in lines].count("sql_path_unused")) == ({"python": batches}, warnings)
 
 
 def test_a_row_that_would_still_wait_is_not_sent(outbox, start):

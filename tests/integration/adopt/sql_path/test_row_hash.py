@@ -5,7 +5,8 @@ from uuid import RFC_4122
 import psycopg
 import pytest
 
-from relay.adopt.libraries.custom_table.message_ids import SERVER_START, row_hash, with_mark
+from relay.adopt.libraries.custom_table.message_ids import RowHash, with_mark
+from tests.harness.sql_path import ROW_HASH
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import ADD, TABLE
 from tests.servers.postgres import new_cluster, new_database
@@ -14,11 +15,11 @@ IDS = "select message_id from relay.outbox order by id"
 ROW = "insert into {} (id, kind, key, payload, created_at) values (1, 'ab', 'c', '1', '2020-01-01 00:00+00')"
 
 
-def hash_in(url, table, *statements, salt=None):
+def hash_in(url, table, *statements, sql=ROW_HASH):
     with psycopg.connect(url) as conn:
         for text in ("set search_path = pg_catalog; set timezone = 'UTC'", *statements):
             conn.execute(text.encode())
-        ((value,),) = conn.execute(f"select {row_hash(salt)} from {table} t".encode())
+        ((value,),) = conn.execute(f"select {sql} from {table} t".encode())
         conn.rollback()
     return value
 
@@ -29,9 +30,12 @@ def created(table):
 
 def test_the_text_and_the_values_never_change(postgres):
     """Users' files contain the text, and their brokers the values."""
-    text = "overlay(md5((current_database(), pg_typeof(t.*), t.*)::text) placing '30008' from 13) /* move in SQL */"
-    assert with_mark(row_hash()) == text
-    assert hash_in(postgres, "public.events", created("public.events")) == "ce77c3e3d13d30008e0b063e7db4cf90"
+    assert with_mark(ROW_HASH) == (
+        "overlay(md5((current_database(), pg_typeof(case when false then t.* end), "
+        "coalesce(created_at, pg_postmaster_start_time()), id, kind, payload)::text) placing '30008' from 13) "
+        "/* move in SQL */"
+    )
+    assert hash_in(postgres, "public.events", created("public.events")) == "eb1b4992221730008769ac21e54f029c"
 
 
 def test_ids_are_valid_uuids_and_the_same_after_a_second_move(outbox, start):
@@ -51,8 +55,8 @@ def test_ids_are_valid_uuids_and_the_same_after_a_second_move(outbox, start):
 
 def test_the_database_the_schema_the_table_and_each_value_count(postgres, database_url):
     events = created("public.events")
-    changes = ["id = 2", "kind = 'a', key = 'bc'", "kind = 'ab,c', key = null", "key = null", "key = ''"]
-    changes += ["payload = '2'", "headers = '{}'", "created_at = created_at + '1 us'"]
+    changes = ["id = 2", "kind = 'a', payload = '\"b\"'", "kind = null", "kind = ''", "kind = 'ab,1', payload = null"]
+    changes += ["payload = '2'", "created_at = created_at + '1 us'"]
     with new_database(postgres) as other_url:
         hashes = [hash_in(url, "public.events", events) for url in (database_url, other_url)]
     hashes += [hash_in(database_url, "public.events", events, f"update public.events set {one}") for one in changes]
@@ -73,12 +77,36 @@ def test_no_name_of_a_column_confuses_it(outbox, start, column):
 
 def test_only_a_row_without_a_time_gets_another_id_after_a_restart():
     table = "create table public.events (id integer, at timestamptz); insert into public.events values (1, {})"
-    salt = f"coalesce(at, {SERVER_START})"
+    sql = RowHash(["at"], ["id"]).sql
 
     def hashes():
         with cluster.run():
             times = ("null", "'2020-01-01'")
-            return [hash_in(cluster.url(), "public.events", table.format(time), salt=salt) for time in times]
+            return [hash_in(cluster.url(), "public.events", table.format(time), sql=sql) for time in times]
 
     with new_cluster() as cluster:
         assert [before == after for before, after in zip(hashes(), hashes(), strict=True)] == [False, True]
+
+
+def test_columns_that_are_not_sent_are_neither_hashed_nor_read(outbox):
+    outbox.sql(f"{created('public.events')}; alter table events add file bytea, alter file set storage external")
+    before = hash_in(outbox.url, "public.events")
+    outbox.sql("update events set key = 'other', file = repeat('x', 1000000)::bytea")
+    toast_reads = "select pg_stat_get_xact_numscans(indexrelid) from pg_index, pg_class c"
+    with psycopg.connect(outbox.url) as conn:
+        conn.execute(f"select {ROW_HASH} from events t".encode())
+        assert conn.execute(f"{toast_reads} where indrelid = reltoastrelid and relname = 'events'").fetchall() == [(0,)]
+    assert hash_in(outbox.url, "public.events") == before
+
+
+def test_a_missing_column_is_named(outbox, start):
+    outbox.sql(f"{TABLE}; alter table events drop created_at")
+    assert "created_at in public.events" in start().run_round().problem
+
+
+@pytest.mark.parametrize("times", [[], ["a"], ["a", '"B, ""c"""', "d"]])
+@pytest.mark.parametrize("contents", [["id"], ['"Id"', '"x)"'], ["t.*"]])
+def test_only_the_exact_text_is_a_row_hash(times, contents):
+    row_hash = RowHash(times, contents)
+    assert RowHash.parse(row_hash.sql) == row_hash
+    assert RowHash.parse(row_hash.sql.replace("time()", "time())")) is None

@@ -7,8 +7,8 @@ from uuid import UUID
 
 import pytest
 
-from relay.adopt.libraries.custom_table.message_ids import row_hash, with_mark
-from tests.harness.sql_path import ROW_ID
+from relay.adopt.libraries.custom_table.message_ids import with_mark
+from tests.harness.sql_path import ROW_HASH, ROW_ID
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import TABLE, oldest_and_newest
 from tests.servers.base import autocommit
@@ -54,13 +54,14 @@ VALUES = {
     "headers": (
         [
             *(None, "null", "{}", '\n {"a": 1, "a": 2}', '{"n": null, "é": [true, {"relay.deep": ""}]}'),
-            '{"price": 1.10, "long": 0.12345678901234567890123, "e": 1E+3, "zero": -0.0, "in": {"list": [2.50]}}',
+            '{"price": 1.10, "long": 0.12345678901234567890123, "h": "=1e5,", "zero": -0.0, "in": {"list": [2.50]}}',
             '{"relay.shadow": "apart", "\\u0072elay.replay": 1, "relay": 1, "Relay.x": 2}',
             '{"queue": "own", "native_id": 1, "adopted_from": 2, "native_attempts": 9, "native_max_attempts": 8}',
-            '{"big": 123456789012345678901234567890, "huge": 1e400}',
+            '{"big": 123456789012345678901234567890}',
         ],
         [
             *("[]", '"text"', "1", " null", json.dumps({"a": "x" * 5000}), '{"a": ' + "9" * 5000 + "}"),
+            *('{"e": 1E+3}', '{"e":[2.5e-3,1.10]}', '{"huge": 1e400 }'),
             '{"a": ' + "[" * 1500 + "]" * 1500 + "}",
         ],
     ),
@@ -138,7 +139,7 @@ def test_both_paths_write_the_same_messages(outbox, start, seed):
     settings = BASE | {"id": id_columns}
     for choices in CHOICES:
         settings |= chance.choice(choices)
-    message_id = chance.choice([row_hash(), "own_id"])
+    message_id = chance.choice([ROW_HASH, "own_id"])
     rows = [random_row(chance, number, types) for number in range(ROWS)]
     columns = COLUMNS.format(**types, key=", ".join(id_columns))
     with autocommit(outbox.url) as conn:
@@ -169,7 +170,7 @@ def test_each_listed_value_takes_its_path_and_gives_the_same_message(outbox, sta
             for number, (column, value) in enumerate(values):
                 conn.execute("insert into original (id, kind, payload) values (%s, 'a', '1')", [number])
                 conn.execute(f"update original set {column} = %s where id = %s", [value, number])
-            *expected, _ = outcome(outbox, start, conn, settings | {"message_id": {"sql": row_hash()}})
+            *expected, _ = outcome(outbox, start, conn, settings | {"message_id": {"sql": ROW_HASH}})
             *found, paths = outcome(outbox, start, conn, settings | {"message_id": ROW_ID})
             assert (found, list(paths)) == (expected, [path])
 
@@ -193,3 +194,11 @@ def test_the_numbers_of_headers_arrive_unchanged(outbox, start, path, column_typ
     drain(mover)
     stored = dict(outbox.sql("select h.key, h.value::text from relay.outbox, jsonb_each(headers) h"))
     assert ({name: stored[name] for name in numbers}, mover.paths) == (numbers, {path: 1})
+
+
+@pytest.mark.parametrize("message_id", [None, ROW_ID], ids=["python", "sql"])
+def test_a_header_with_an_exponent_stays_a_float(outbox, start, message_id):
+    outbox.sql(TABLE)
+    outbox.sql("insert into events (headers) values (%s)", '{"n": [1e2, 1e-20000, 1.10]}')
+    drain(start(message_id=message_id))
+    assert outbox.sql("select headers ->> 'n' from relay.outbox") == [("[100.0, 0.0, 1.10]",)]
