@@ -120,7 +120,7 @@ class SqlTransfer(TableTransfer):
         try:
             rows = self._lock_rows(conn, selection, self._move_params(selection, mode), self._move_statement)
         except STATEMENT_ERRORS as error:
-            raise self._refusal(f"the statement fails with SQLSTATE {error.sqlstate}") from error
+            raise self._refusal(f"the statement fails with {type(error).__name__}") from error
         if not rows:
             return Batch()
         moved = Moved._make(rows[0])

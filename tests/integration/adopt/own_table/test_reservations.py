@@ -66,8 +66,8 @@ def test_a_reserved_job_gets_the_row_hash_of_its_row_in_the_table(shop):
     assert shop.value(RESERVED) == 1
     drain(mover)
     with psycopg.connect(shop.url, options="-c search_path=pg_catalog -c timezone=UTC") as conn:
-        expected = conn.execute(f"select ({row_hash})::uuid from public.jobs t".encode()).fetchall()
-    assert shop.messages("message_id") == expected
+        ((expected,),) = conn.execute(f"select ({row_hash})::uuid from public.jobs t".encode())
+    assert shop.messages("message_id") == [expected]
 
 
 @both_ways
