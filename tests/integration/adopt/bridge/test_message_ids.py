@@ -1,14 +1,18 @@
 """`relay init` gives a new bridge the SQL path, and a table that has been bridged its former ids and path."""
 
+import json
+
 import pytest
 
-from relay.adopt.libraries.custom_table.message_ids import MARK, without_mark
+from relay.adopt.libraries.custom_table.message_ids import MARK, with_mark, without_mark
+from tests.harness.facts import Facts
 from tests.harness.sql_path import row_id
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
 
 EVENTS = "create table jobs (id {id} primary key, topic text not null, payload {payload} not null{more})"
 SEND = ("--where", "true", "--done", "delete", "--send", "kind = topic, body = payload")
 TIME = ", created_at timestamptz not null default now()"
+EVENT_ID = ", event_id uuid unique default gen_random_uuid()"
 CONTENTS = ("id", "topic", "payload")
 ROW_ID = row_id(["run_at"], "id", "job_class", "args")
 UNMARKED_ROW_ID = {"sql": without_mark(ROW_ID["sql"])}
@@ -40,9 +44,10 @@ def replace_message_id(team, value):
         ("uuid default gen_random_uuid()", "jsonb", TIME, {"sql": f"id {MARK}"}),
         ("bigserial", "json", ", event_id text unique default gen_random_uuid()", {"sql": f"event_id {MARK}"}),
         ("bigserial", "json", ", event_id text unique default 'order ' || random()", "event_id"),
+        ("bigserial", "json", ", event_id text unique default gen_random_uuid() || '-1'", "event_id"),
         ("bigserial", "text", TIME, None),
     ],
-    ids=["time", "no time", "nullable time", "other time", "UUID", "UUID as text", "other text", "text body"],
+    ids=["time", "no time", "nullable time", "other time", "UUID", "UUID as text", "other text", "long text", "text body"],
 )
 def test_a_new_bridge_takes_the_sql_path_if_its_rows_can(team, stream, id_type, payload, more, expected):
     team.sql(EVENTS.format(id=id_type, payload=payload, more=more))
@@ -52,6 +57,40 @@ def test_a_new_bridge_takes_the_sql_path_if_its_rows_can(team, stream, id_type, 
     assert (team.init(*stream, *SEND)[0], team.file.read_text()) == (0, text)
     team.relay("run", "--drain")
     assert team.sql("select count(*) from jobs") == [(0,)]
+
+
+@pytest.mark.parametrize(
+    ("setting", "expected"),
+    [("message_id=id", "id"), ("headers=note", None), ('stay_if=["note"]', None)],
+    ids=["a number as id", "text headers", "stay_if"],
+)
+def test_an_answer_can_rule_out_the_sql_path(team, stream, setting, expected):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=f"{TIME}, note text"))
+    assert message_id_after(team, *stream, *SEND, "--set", setting) == expected
+
+
+def test_the_row_hash_relies_on_a_due_time_that_may_be_null(team, stream):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=", run_at timestamptz default now()"))
+    expected = with_mark(row_hash(f"coalesce(run_at, {SERVER_START})"))
+    assert message_id_after(team, *stream, *SEND, "--set", "run_at=run_at") == {"sql": expected}
+
+
+def test_a_comment_in_the_id_does_not_swallow_the_mark(team, stream):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=EVENT_ID))
+    message_id = message_id_after(team, *stream, *SEND, "--set", 'message_id={ sql = "event_id -- ours" }')
+    assert message_id["sql"].splitlines() == ["event_id -- ours", MARK]
+
+
+def test_another_id_column_keeps_the_sql_path(team, stream):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=f"{EVENT_ID}, other uuid default gen_random_uuid()"))
+    assert message_id_after(team, *stream, *SEND, "--set", "message_id=event_id") == {"sql": f"event_id {MARK}"}
+    assert message_id_after(team, "--set", "message_id=other", "--accept", "left_behind") == {"sql": f"other {MARK}"}
+
+
+def test_an_option_may_repeat_the_row_hash_of_the_file(team, sidekiq):
+    team.sql(JOBS + ADD_JOBS)
+    team.init(*sidekiq)
+    assert message_id_after(team, "--set", f'message_id={{ sql = "{ROW_ID["sql"]}" }}') == ROW_ID
 
 
 def test_a_migration_keeps_the_ids_that_python_derives(team, sidekiq):
@@ -145,6 +184,48 @@ def test_a_bridge_that_could_record_nothing_keeps_the_ids_that_python_derives(te
     assert message_id_after(team, *stream, *SEND) is None
 
 
+@pytest.mark.parametrize("column", ["created_at", '"CreatedAt"'])
+def test_a_forced_draft_keeps_a_row_hash_that_names_a_column(team, sidekiq, column):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=f", {column} timestamptz default now()"))
+    answers = (*sidekiq, "--where", "true", "--done", "delete", "--send", "class = topic, args = payload")
+    message_id = message_id_after(team, *answers)
+    assert column in message_id["sql"]
+    assert message_id_after(team, *answers, "--force") == message_id
+
+
+def test_a_bridge_that_becomes_a_migration_keeps_the_row_hash(team, sidekiq):
+    team.sql(JOBS + ADD_JOBS)
+    team.init(*sidekiq)
+    assert message_id_after(team, *sidekiq, "--migrate", "--force") == ROW_ID
+
+
+def test_a_table_does_not_inherit_the_ids_of_its_namesake_in_another_schema(team, sidekiq, config):
+    team.sql(f"create schema shop; set search_path = shop; {JOBS}; {ADD_JOBS}; reset search_path")
+    team.file.write_text(config)
+    assert team.init(*sidekiq, "--force", table="shop.jobs")[0] == 0
+    assert ROW_ID["sql"] in team.file.read_text()
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_a_table_that_was_read_without_a_record_of_its_ids_gets_no_row_hash(team, sidekiq, config, is_forgotten):
+    """Relays of earlier releases leave no such record."""
+    team.sql(JOBS + ADD_JOBS)
+    team.file.write_text(config)
+    team.relay("apply", "--setup")
+    team.relay("run", "--drain")
+    team.sql("delete from relay.message_id_styles")
+    team.file.unlink()
+    if is_forgotten:
+        team.relay("adopt", "forget", "jobs")
+    assert message_id_after(team, *sidekiq, *([] if is_forgotten else ["--force"])) is None
+
+
+def test_init_records_the_ids_before_any_row_moves(team, sidekiq):
+    team.sql(JOBS + ADD_JOBS)
+    team.init(*sidekiq)
+    assert team.sql("table relay.message_id_styles") == [("public.jobs", True, True)]
+
+
 def test_a_container_that_loses_its_volume_keeps_the_row_hash(team, container):
     assert container("run --drain", SETUP="true").returncode == 0
     text = (container.volume / "relay.toml").read_text()
@@ -166,3 +247,42 @@ def test_the_mark_does_not_hide_a_column_from_the_checks(team, stream):
     assert team.settings()["message_id"] == {"sql": f"event_id {MARK}"}
     team.sql("insert into jobs (topic, payload, event_id) select 'a', '1', md5('')::uuid from generate_series(1, 2)")
     assert "message_id" in team.relay.run("adopt", "inventory", "jobs").stderr
+
+
+def test_an_id_that_only_falls_back_on_the_row_hash_is_checked_for_duplicates(team, stream):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=TIME))
+    team.init(*stream, *SEND)
+    team.sql("alter table jobs add event_id uuid")
+    replace_message_id(team, {"sql": with_mark(f"coalesce(event_id::text, {row_hash()})")})
+    team.sql("insert into jobs (topic, payload, event_id) select 'a', '1', md5('')::uuid from generate_series(1, 2)")
+    assert team.relay.run("adopt", "inventory", "jobs").stderr == Facts("message_id ... twice")
+
+
+def test_the_mark_does_not_hide_that_consumers_get_the_id_column(team, stream):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=f"{EVENT_ID}, note text"))
+    document = team.init(*stream, *SEND, "--set", "headers=")[1]
+    assert (team.settings()["message_id"], document["unsent_columns"]) == ({"sql": f"event_id {MARK}"}, ["note"])
+
+
+@pytest.mark.parametrize("message_id", ["id", "t.id::text"])
+def test_the_mark_does_not_hide_serial_ids_from_the_doctor(team, stream, message_id):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=""))
+    team.init(*stream, *SEND)
+    replace_message_id(team, {"sql": with_mark(message_id)})
+    assert "adoption_serial_ids" in team.findings()
+
+
+def test_a_missing_column_of_the_row_hash_is_named(team, stream):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=TIME))
+    team.init(*stream, *SEND)
+    replace_message_id(team, {"sql": with_mark(row_hash(f"coalesce(written_at, {SERVER_START})"))})
+    assert "written_at" in team.relay.run("adopt", "inventory", "jobs").stderr
+
+
+@pytest.mark.parametrize(("id_type", "more"), [("uuid", ""), ("bigint", ""), ("bigint", EVENT_ID)])
+def test_the_plan_offers_a_capture_trigger_with_the_tables_own_id(team, stream, id_type, more):
+    team.sql(EVENTS.format(id=id_type, payload="json", more=f"{TIME}, aggregate_id text{more}"))
+    assert MARK in message_id_after(team, *stream, *SEND, "--set", "key=aggregate_id")["sql"]
+    (plan,) = json.loads(team.relay("adopt", "plan", "jobs", "--json"))["plans"]
+    id_arguments = [argument for argument in plan["capture"]["arguments"] if argument.startswith("id=")]
+    assert (plan["capture"]["obstacles"], id_arguments) == ([], ["id=event_id"] if more else [])
