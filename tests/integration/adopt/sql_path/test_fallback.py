@@ -2,6 +2,7 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import psycopg
 import pytest
@@ -9,6 +10,10 @@ from structlog.testing import capture_logs
 
 from relay.adopt.libraries.custom_table.message_ids import with_mark
 from relay.adopt.polling import sql_transfer
+from relay.adopt.polling.backpressure import SinkHealth
+from relay.adopt.testing.mover import SteppedMover
+from relay.config.load import load
+from relay.database.connection import Database
 from tests.harness.sql_path import ROW_ID, restricted_role
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import ADD, ADOPTION, TABLE, oldest_and_newest
@@ -71,6 +76,17 @@ def test_an_unrouted_row_of_a_table_with_a_trigger_stays(outbox, start):
     outbox.sql("insert into events (kind) values ('paid'), ('other')")
     drain(start(sink=None, routes=[{"kind": "paid", "sink": "main"}]))
     assert (moved_ids(outbox), outbox.sql("select id from events where sent_at is null")) == ([1], [(2,)])
+
+
+@pytest.mark.parametrize("column", ["payload", "event_id"])
+def test_the_statement_inserts_nothing_if_one_row_of_its_batch_has_a_null(outbox, start, column):
+    """PostgreSQL would log the row that it refuses, with its payload. An insert uses up ids even if it is undone."""
+    outbox.sql("alter table events add event_id uuid default gen_random_uuid()")
+    outbox.sql(ADD, 3)
+    outbox.sql(f"update events set {column} = null where id = 2")
+    mover = start(message_id={"sql": with_mark("event_id")})
+    drain(mover)
+    assert (mover.paths, outbox.sql("select id from relay.outbox order by id")) == ({"python": 3}, [(1,), (2,), (3,)])
 
 
 def test_pauses_grow_while_every_batch_is_unusual_and_end_with_the_first_ordinary_one(outbox, start):
@@ -197,6 +213,30 @@ def test_an_unfinished_cutover_gets_its_record_of_moves(outbox, start):
     mover = start()
     drain(mover)
     assert (mover.paths, outbox.count("native is not null")) == ({"python": 3}, 3)
+
+
+def test_no_row_is_routed_to_a_sink_that_another_relay_sends_elsewhere(outbox):
+    adoption = {key: value for key, value in ADOPTION.items() if key != "sink"}
+    routes = [{"kind": "paid", "sink": "main"}, {"kind": "other", "sink": "other"}]
+    outbox.configure({"main": {}, "other": {}}, routes=routes, adopt={"events": adoption})
+    outbox.sql(ADD, 3)
+    health = {"main": SinkHealth.CONFLICTING, "other": SinkHealth.WORKING}
+    with closing(Database(outbox.url, brief=True)) as database:
+        mover = SteppedMover(load(None, outbox.environment).adopt["events"], database, wait=bool, health=health.get)
+        mover.round()
+        assert (mover.is_blocked, outbox.count()) == (True, 0)
+        health["main"] = SinkHealth.WORKING
+        run_until(mover, 3)
+
+
+def test_rows_move_if_the_role_may_not_record_the_style_of_their_ids(outbox, start):
+    outbox.sql("revoke all on relay.message_id_styles from relay_worker")
+    outbox.sql(ADD, 3)
+    with restricted_role(outbox.url, "events", ["sent_at"]) as url:
+        mover = start(url)
+        drain(mover)
+        mover.database.close()
+    assert (mover.paths, outbox.sql("table relay.message_id_styles")) == ({"sql": 3}, [])
 
 
 def test_only_a_database_in_utf8_allows_the_path(postgres, outbox):

@@ -202,3 +202,12 @@ def test_a_header_with_an_exponent_stays_a_float(outbox, start, message_id):
     outbox.sql("insert into events (headers) values (%s)", '{"n": [1e2, 1e-20000, 1.10]}')
     drain(start(message_id=message_id))
     assert outbox.sql("select headers ->> 'n' from relay.outbox") == [("[100.0, 0.0, 1.10]",)]
+
+
+@pytest.mark.parametrize("message_id", [None, ROW_ID], ids=["python", "sql"])
+@pytest.mark.parametrize("value", ["[2.50]", '{"price": 2.50}', '[{"prices": [2.50]}]'])
+def test_a_nested_fraction_keeps_its_digits_if_the_headers_have_no_other(outbox, start, message_id, value):
+    outbox.sql(TABLE)
+    outbox.sql("insert into events (headers) values (%s)", f'{{"nested": {value}}}')
+    drain(start(message_id=message_id))
+    assert outbox.sql("select headers ->> 'nested' from relay.outbox") == [(value,)]
