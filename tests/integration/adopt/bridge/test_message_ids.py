@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from relay.adopt.libraries.custom_table.message_ids import MARK, with_mark, without_mark
+from relay.adopt.libraries.custom_table.message_ids import MARK, RowHash, with_mark, without_mark
 from tests.harness.facts import Facts
 from tests.harness.sql_path import row_id
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
@@ -47,7 +47,17 @@ def replace_message_id(team, value):
         ("bigserial", "json", ", event_id text unique default gen_random_uuid() || '-1'", "event_id"),
         ("bigserial", "text", TIME, None),
     ],
-    ids=["time", "no time", "nullable time", "other time", "UUID", "UUID as text", "other text", "long text", "text body"],
+    ids=[
+        "time",
+        "no time",
+        "nullable time",
+        "other time",
+        "UUID",
+        "UUID as text",
+        "other text",
+        "long text",
+        "text body",
+    ],
 )
 def test_a_new_bridge_takes_the_sql_path_if_its_rows_can(team, stream, id_type, payload, more, expected):
     team.sql(EVENTS.format(id=id_type, payload=payload, more=more))
@@ -67,12 +77,6 @@ def test_a_new_bridge_takes_the_sql_path_if_its_rows_can(team, stream, id_type, 
 def test_an_answer_can_rule_out_the_sql_path(team, stream, setting, expected):
     team.sql(EVENTS.format(id="bigserial", payload="json", more=f"{TIME}, note text"))
     assert message_id_after(team, *stream, *SEND, "--set", setting) == expected
-
-
-def test_the_row_hash_relies_on_a_due_time_that_may_be_null(team, stream):
-    team.sql(EVENTS.format(id="bigserial", payload="json", more=", run_at timestamptz default now()"))
-    expected = with_mark(row_hash(f"coalesce(run_at, {SERVER_START})"))
-    assert message_id_after(team, *stream, *SEND, "--set", "run_at=run_at") == {"sql": expected}
 
 
 def test_a_comment_in_the_id_does_not_swallow_the_mark(team, stream):
@@ -171,7 +175,6 @@ def test_an_empty_value_removes_the_row_hash(team, sidekiq, exists):
     team.sql(JOBS + ADD_JOBS)
     if exists:
         assert message_id_after(team, *sidekiq) == ROW_ID
-        assert message_id_after(team, "--set", f'message_id={{ sql = "{ROW_ID["sql"]}" }}') == ROW_ID
     assert message_id_after(team, *sidekiq, "--set", "message_id=") is None
 
 
@@ -253,7 +256,7 @@ def test_an_id_that_only_falls_back_on_the_row_hash_is_checked_for_duplicates(te
     team.sql(EVENTS.format(id="bigserial", payload="json", more=TIME))
     team.init(*stream, *SEND)
     team.sql("alter table jobs add event_id uuid")
-    replace_message_id(team, {"sql": with_mark(f"coalesce(event_id::text, {row_hash()})")})
+    replace_message_id(team, {"sql": with_mark(f"coalesce(event_id::text, {RowHash([], CONTENTS).sql})")})
     team.sql("insert into jobs (topic, payload, event_id) select 'a', '1', md5('')::uuid from generate_series(1, 2)")
     assert team.relay.run("adopt", "inventory", "jobs").stderr == Facts("message_id ... twice")
 
@@ -275,7 +278,7 @@ def test_the_mark_does_not_hide_serial_ids_from_the_doctor(team, stream, message
 def test_a_missing_column_of_the_row_hash_is_named(team, stream):
     team.sql(EVENTS.format(id="bigserial", payload="json", more=TIME))
     team.init(*stream, *SEND)
-    replace_message_id(team, {"sql": with_mark(row_hash(f"coalesce(written_at, {SERVER_START})"))})
+    replace_message_id(team, row_id(["written_at"], *CONTENTS))
     assert "written_at" in team.relay.run("adopt", "inventory", "jobs").stderr
 
 

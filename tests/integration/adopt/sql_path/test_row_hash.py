@@ -99,11 +99,6 @@ def test_columns_that_are_not_sent_are_neither_hashed_nor_read(outbox):
     assert hash_in(outbox.url, "public.events") == before
 
 
-def test_a_missing_column_is_named(outbox, start):
-    outbox.sql(f"{TABLE}; alter table events drop created_at")
-    assert "created_at in public.events" in start().run_round().problem
-
-
 @pytest.mark.parametrize("times", [[], ["a"], ["a", '"B, ""c"""', "d"]])
 @pytest.mark.parametrize("contents", [["id"], ['"Id"', '"x)"'], ["t.*"]])
 def test_only_the_exact_text_is_a_row_hash(times, contents):
