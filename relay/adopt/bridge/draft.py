@@ -114,9 +114,9 @@ class BridgeDraft(Draft):
                 raise ActionRequired(IS_CAPTURED)
             if isinstance(key, str) and key in self.definition.columns:
                 self.set("key", key)
-            draft_columns(self)
             if self.former_id_style and self.former_id_style.hashes_row:
-                self.remove("message_id")  # A column that has since become unique must not replace the row hash.
+                self.infers_message_id = False
+            draft_columns(self)
             fit_to_sink(self, self.sink)
             if self.definition.runs_untrusted_code(" ".join(strings_of(self.keys))):
                 raise ActionRequired(

@@ -5,7 +5,7 @@ A draft's settings hold only the table's own id. The row hash and the mark are a
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -14,20 +14,18 @@ import psycopg
 from relay.adopt.bridge.checks.trial import Trial, as_sql, check_sql
 from relay.adopt.id_styles import IdStyle
 from relay.adopt.libraries.custom_table.checks import REFUSALS, TIMES
-from relay.adopt.libraries.custom_table.message_ids import WHOLE_ROW, RowHash, has_mark, with_mark
+from relay.adopt.libraries.custom_table.message_ids import RowHash, has_mark, with_mark
 from relay.adopt.libraries.custom_table.options import Expression, Source, is_marked, own_id_of, row_hash_in
-from relay.adopt.libraries.sql_text import is_one_expression
-from relay.adopt.libraries.table import ROW_ARGUMENT
+from relay.adopt.libraries.sql_text import is_one_expression, on_one_line, quoted
 from relay.adopt.planning.drafts.draft import TEXTS, Draft, sql
 from relay.adopt.polling.sql_transfer import sql_path_obstacle
-from relay.config.interpolation import strings_of
 
 
 class IdChoice(NamedTuple):
     """The parts of `message_id` besides the table's own id."""
 
-    hashed_times: Sequence[str] | None = None
-    """The `times` of the row hash that stands in if the table has no id of its own; None if no hash does."""
+    row_hash: RowHash | None = None
+    """The hash that stands in if the table has no id of its own. It may not cover the latest answers yet."""
     moves_in_sql: bool = False
 
 
@@ -41,8 +39,7 @@ def parse_message_id(value: Any) -> Source | None:
 def split_message_id(keys: Mapping[str, Any]) -> tuple[dict[str, Any], IdChoice]:
     """Return a file's settings with only the table's own id, and the rest of their `message_id`."""
     message_id = parse_message_id(keys.get("message_id"))
-    row_hash = row_hash_in(message_id)
-    choice = IdChoice(row_hash.times if row_hash else None, is_marked(message_id))
+    choice = IdChoice(row_hash_in(message_id), is_marked(message_id))
     own_keys = dict(keys)
     own_id = own_id_of(message_id)
     if own_id is None:
@@ -55,8 +52,8 @@ def split_message_id(keys: Mapping[str, Any]) -> tuple[dict[str, Any], IdChoice]
 def join_message_id(draft: Draft, choice: IdChoice) -> dict[str, Any]:
     """Return the draft's settings as the file has them."""
     own_id = draft.keys.get("message_id")
-    if own_id is None and choice.hashed_times is not None:
-        text = _row_hash(draft, choice.hashed_times).sql
+    if own_id is None and choice.row_hash:
+        text = _updated(choice.row_hash, draft).sql
         return draft.keys | {"message_id": sql(with_mark(text) if choice.moves_in_sql else text)}
     if own_id is None or not choice.moves_in_sql:
         return dict(draft.keys)
@@ -73,7 +70,8 @@ def choose_message_id(draft: Draft, trial: Trial, former_style: IdStyle | None) 
     if style is None:
         is_suitable = _suits_sql_path(draft, trial)
         style = IdStyle(hashes_row=is_suitable, moves_in_sql=is_suitable)
-    return IdChoice(_times(draft) if style.hashes_row else None, style.moves_in_sql)
+    row_hash = RowHash(_times(draft), _contents(draft)) if style.hashes_row else None
+    return IdChoice(row_hash, style.moves_in_sql)
 
 
 def _times(draft: Draft) -> list[str]:
@@ -83,11 +81,26 @@ def _times(draft: Draft) -> list[str]:
     return [column.quoted for column in columns if column.type in TIMES and column not in empty_columns]
 
 
-def _row_hash(draft: Draft, times: Sequence[str]) -> RowHash:
-    sources = [draft.keys.get("id", "id"), draft.keys.get("kind"), draft.keys.get("body", "payload")]
-    if any(ROW_ARGUMENT.search(text) for text in strings_of(sources)):
-        return RowHash(times, [WHOLE_ROW])
-    return RowHash(times, [column.quoted for column in draft.columns_in(sources) if column.quoted not in times])
+def _contents(draft: Draft) -> list[str]:
+    """Return the SQL of a job's id, kind and body."""
+
+    def term(value: Any) -> str:
+        text = draft.sql_of(value)
+        return f"({on_one_line(text)})" if isinstance(value, dict) else text
+
+    keys = draft.keys
+    id_value = keys.get("id", "id")
+    id_parts = id_value if isinstance(id_value, list) else [id_value]
+    kind = term(keys["kind"]) if "kind" in keys else quoted(str(keys.get("kind_is")))
+    return [*map(term, id_parts), kind, term(keys.get("body", "payload"))]
+
+
+def _updated(row_hash: RowHash, draft: Draft) -> RowHash:
+    """Return the hash without dropped timestamps, and with the draft's id, kind and body unless it covers them."""
+    times = [time for time in row_hash.times if draft.columns_in(time)]
+    contents = _contents(draft)
+    is_covered = set(contents) <= set(row_hash.contents)
+    return RowHash(times, row_hash.contents if is_covered else contents)
 
 
 def _suits_sql_path(draft: Draft, trial: Trial) -> bool:

@@ -23,6 +23,7 @@ from relay.adopt.bridge.request import Request
 from relay.adopt.bridge.service import read_all_owners
 from relay.adopt.cutover.stages import runs_as_bridge
 from relay.adopt.id_styles import PLAIN, IdStyle, has_wake_trigger, recorded_style, was_forgotten
+from relay.adopt.libraries.custom_table.options import row_hash_in
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation
 from relay.adopt.planning.toml_text import escaped
@@ -179,12 +180,15 @@ def _revised_table(
     options = adoption.options.model_dump(mode="json", exclude_unset=True)
     before.start_from_file(sources.expanded("adopt", name) | options)
 
+    former_keys = before.written_keys
+    if row_hash_in(parse_message_id(options.get("message_id"))):
+        former_keys["message_id"] = options["message_id"]  # The draft may have had to update it.
+
+    def tree(keys: Mapping[str, Any], draft: BridgeDraft) -> dict[str, Any]:
+        return {"adopt": {name: escaped(keys)}, "sinks": {sink: draft.sink}}
+
     def text_of(draft: BridgeDraft) -> str:
-        trees = (
-            {"adopt": {name: escaped(version.written_keys)}, "sinks": {sink: version.sink}}
-            for version in (before, draft)
-        )
-        return file.with_changes(sources, *trees)
+        return file.with_changes(sources, tree(former_keys, before), tree(draft.written_keys, draft))
 
     # An option that repeats the file's text stands for the same value, even if that text refers to a variable.
     answers = {**address, **request.answers}

@@ -30,7 +30,7 @@ from sinks.base import BadOption
 
 _LENGTH: Final = re.compile(r"\([\d,]+\)")
 """Matches the modifier in types such as `character varying(80)` and `timestamp(3) without time zone`."""
-ROW_ARGUMENT: Final = re.compile(r"\(\s*t(\.\*)?\s*\)")
+_WHOLE_ROW: Final = re.compile(r"\(\s*t(\.\*)?\s*\)")
 """Matches the row itself as an argument, as in `to_jsonb(t)`."""
 
 UNLOCKED_DELIVERY: Final = (
@@ -334,7 +334,7 @@ class Table(Library):
 
     @property
     def sends_whole_row(self) -> bool:
-        return isinstance(self.options.body, Expression) and bool(ROW_ARGUMENT.search(self.options.body.sql))
+        return isinstance(self.options.body, Expression) and bool(_WHOLE_ROW.search(self.options.body.sql))
 
     def unused_columns(self) -> list[str]:
         """Return the columns that no setting uses. Their values do not move with a job."""

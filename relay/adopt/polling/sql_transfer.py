@@ -125,10 +125,10 @@ class SqlTransfer(TableTransfer):
             return Batch()
         moved = Moved._make(rows[0])
         if not moved.is_ordinary:
-            self._begin_pause("each batch has an unusual row, such as one whose message id is not a UUID")
+            self._begin_pause("the batch has an unusual row, such as one whose message id is not a UUID")
             return None
         if not moved.is_complete:
-            raise self._refusal("each batch has a row without a route, or one that cannot be marked as done")
+            raise self._refusal("the batch has a row without a route, or one that cannot be marked as done")
         if moved.unfinished_ids:
             self._finish_ids(conn, moved.unfinished_ids, delayed_ids=[])
         self._pause_lengths.reset()

@@ -39,3 +39,9 @@ def test_a_lease_that_the_database_does_not_know_is_lost() -> None:
     ours.lose()
     ours.renewed(time.monotonic())
     assert ours.lost()
+
+
+def test_a_renewal_keeps_the_margin_of_a_lease() -> None:
+    ours = Lease(lease(asked_ago=0).claim, 3600.0, time.monotonic(), share=0.9)
+    ours.renewed(time.monotonic() - 3300)
+    assert ours.lost()

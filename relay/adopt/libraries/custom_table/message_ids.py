@@ -6,43 +6,40 @@ text, because configuration files contain it.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Self
+
+from relay.adopt.libraries.sql_text import is_one_expression, split_at
 
 MARK: Final = "/* move in SQL */"
 """The end of a `message_id` that selects the SQL path. Earlier releases would refuse a new key."""
 
 TABLE_TYPE: Final = "pg_typeof(case when false then t.* end)"
 """The table's qualified name, even in a partition. `pg_typeof(t.*)` would read every large value of the row."""
-WHOLE_ROW: Final = "t.*"
 _SERVER_START: Final = "pg_postmaster_start_time()"
 _HASH_START: Final = f"overlay(md5((current_database(), {TABLE_TYPE}, "
 _HASH_END: Final = ")::text) placing '30008' from 13)"
 """Sets the version and the variant of a UUID, which some consumers validate."""
-_NAME: Final = re.compile(rf'{re.escape(WHOLE_ROW)}|\w+|"(?:[^"]|"")+"')
-_PARTS: Final = re.compile(
-    rf"{re.escape(_HASH_START)}(?:coalesce\((?P<times>(?:(?:{_NAME.pattern}), )+))?{re.escape(_SERVER_START)}\)?"
-    rf"(?P<others>(?:, (?:{_NAME.pattern}))*){re.escape(_HASH_END)}"
-)
 
 
 class RowHash(NamedTuple):
-    """A message id that covers what the ids of Python cover. Each column is named as it is written in SQL."""
+    """A message id from the names of the database and the table, and from these values, which are given as SQL."""
 
     times: Sequence[str]
     """The timestamp columns. They tell a row from an equal one that a failover has lost."""
     contents: Sequence[str]
-    """The other columns, from which the job's id, kind and body are made."""
+    """The job's id, kind and body."""
 
     @classmethod
     def parse(cls, sql: str) -> Self | None:
         """Return the row hash whose `sql` is exactly this text; None if there is none."""
-        match = _PARTS.fullmatch(sql)
-        if match is None:
+        if not sql.startswith(_HASH_START):
             return None
-        times = _NAME.findall(match["times"] or "")
-        row_hash = cls(times, [name for name in _NAME.findall(match["others"]) if name not in times])
+        first_time, *others = _terms(sql.removeprefix(_HASH_START).removesuffix(_HASH_END))
+        if not all(map(is_one_expression, [first_time, *others])):
+            return None
+        times = _terms(first_time.removeprefix("coalesce(").removesuffix(")"))[:-1]
+        row_hash = cls(times, others[len(times[1:]) :])
         return row_hash if row_hash.sql == sql else None
 
     @property
@@ -50,6 +47,10 @@ class RowHash(NamedTuple):
         # In a row without any timestamp, the server's start time takes their place.
         first_time = f"coalesce({', '.join(self.times)}, {_SERVER_START})" if self.times else _SERVER_START
         return _HASH_START + ", ".join([first_time, *self.times[1:], *self.contents]) + _HASH_END
+
+
+def _terms(sql: str) -> list[str]:
+    return [term for _, term in split_at(sql, ",")]
 
 
 def has_mark(sql: str) -> bool:

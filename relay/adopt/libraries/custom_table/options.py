@@ -188,7 +188,7 @@ class TableOptions(LibraryOptions):
                 yield key, source
         if source := self.own_message_id:
             yield "message_id", source
-        yield from (("message_id", column) for column in _hashed_columns(self.message_id))
+        yield from (("message_id", source) for source in _hashed_sources(self.message_id))
         yield from (("id", source) for source in self.id_parts)
         yield from (("empty", source) for source in self.empty)
         yield from (("waiting" if source is self.waiting else "where", source) for source in self.conditions)
@@ -236,17 +236,25 @@ def own_id_of(message_id: Source | None) -> Source | None:
         return None
     if not is_marked(message_id):
         return message_id
-    sql = without_mark(message_id.sql)
-    tokens = code_tokens(sql)
-    column = name_of(tokens[0]) if len(tokens) == 1 else None
-    return column or Expression(sql=sql)
+    return _source_of(without_mark(message_id.sql))
 
 
-def _hashed_columns(message_id: Source | None) -> list[str]:
+def _hashed_sources(message_id: Source | None) -> list[Source]:
     row_hash = row_hash_in(message_id)
     if row_hash is None:
         return []
-    return [name for text in (*row_hash.times, *row_hash.contents) if (name := name_of(text))]
+    # A constant kind cannot fail, and as an expression it would make each check read all unfinished rows.
+    return [_source_of(sql) for sql in (*row_hash.times, *row_hash.contents) if not _is_string(sql)]
+
+
+def _is_string(sql: str) -> bool:
+    return sql.startswith("'") and len(code_tokens(sql)) == 1
+
+
+def _source_of(sql: str) -> Source:
+    tokens = code_tokens(sql)
+    column = name_of(tokens[0]) if len(tokens) == 1 else None
+    return column or Expression(sql=sql)
 
 
 def columns_of(source: Source | None) -> set[str]:

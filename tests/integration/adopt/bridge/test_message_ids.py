@@ -138,12 +138,13 @@ def test_a_change_of_constraints_does_not_change_the_ids_of_a_later_draft(team, 
     team.sql(EVENTS.format(id="bigserial", payload="json", more=more))
     text = team.file.read_text()
     message_id = message_id_after(team, *stream, *SEND)
+    headers = team.settings().get("headers")
     assert "md5" in message_id["sql"]
     team.relay("run", "--drain")
     team.sql(f"alter table jobs {change}")
     team.file.write_text(text)
     team.relay("adopt", "forget", "jobs")
-    assert message_id_after(team, *stream, *SEND) == message_id
+    assert (message_id_after(team, *stream, *SEND), team.settings().get("headers")) == (message_id, headers)
 
 
 def test_a_row_that_is_sent_again_keeps_its_id_although_done_counts(team, stream, redis_client):
@@ -161,13 +162,50 @@ def test_a_row_that_is_sent_again_keeps_its_id_although_done_counts(team, stream
 
 
 @pytest.mark.parametrize(
-    ("body", "contents"), [("json_build_array(payload, note)", (*CONTENTS, "note")), ("to_jsonb(t)", ("t.*",))]
+    ("answer", "contents"),
+    [
+        ("body = json_build_array(payload,  note)", ("id", "topic", "(json_build_array(payload, note))")),
+        ("body = to_jsonb(t) - 'note'", ("id", "topic", "(to_jsonb(t) - 'note')")),
+        ("kind = 'it''s, 5%'", ("id", "'it''s, 5%'", "payload")),
+    ],
 )
-def test_the_hash_follows_a_new_body_and_keeps_its_timestamps(team, stream, body, contents):
+def test_the_hash_follows_a_new_answer_and_keeps_its_timestamps(team, stream, answer, contents):
     team.sql(EVENTS.format(id="bigserial", payload="json", more=f"{TIME}, note text"))
     team.init(*stream, *SEND)
+    team.sql("alter table jobs add seen_at timestamptz; insert into jobs (topic, payload) values ('paid', '1')")
+    assert message_id_after(team, *stream, "--send", answer) == row_id(["created_at"], *contents)
+    team.relay("run", "--drain")
+    assert team.sql("select count(*) from jobs") == [(0,)]
+
+
+def test_the_hash_covers_each_column_of_the_id(team, stream):
+    team.sql("create table jobs (shop integer, number serial, topic text, payload json, primary key (shop, number))")
+    assert message_id_after(team, *stream, *SEND) == row_id([], "shop", "number", "topic", "payload")
+
+
+@pytest.mark.parametrize(
+    ("stored", "expected"),
+    [
+        (row_id(["created_at", "dropped_at"], *CONTENTS), row_id(["created_at"], *CONTENTS)),
+        (row_id(["created_at"], "id", "topic", "(to_json(dropped))"), row_id(["created_at"], *CONTENTS)),
+        (row_id(["created_at"], "note", *CONTENTS), row_id(["created_at"], "note", *CONTENTS)),
+    ],
+    ids=["dropped timestamp", "former body", "added column"],
+)
+def test_init_repairs_a_hash_only_if_it_is_out_of_date(team, stream, stored, expected):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=f"{TIME}, note text"))
+    team.init(*stream, *SEND)
+    replace_message_id(team, stored)
+    assert message_id_after(team) == expected
+
+
+def test_a_timestamp_that_only_the_hash_reads_counts_as_not_sent(team, stream):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=TIME))
+    team.init(*stream, *SEND)
     team.sql("alter table jobs add seen_at timestamptz")
-    assert message_id_after(team, *stream, "--send", f"body = {body}") == row_id(["created_at"], *contents)
+    replace_message_id(team, row_id(["created_at", "seen_at"], *CONTENTS))
+    inventory = team.relay.run("adopt", "inventory", "jobs")
+    assert inventory.stdout + inventory.stderr == Facts("seen_at ... not sent")
 
 
 @pytest.mark.parametrize("exists", [False, True], ids=["new bridge", "existing bridge"])
@@ -185,6 +223,9 @@ def test_a_bridge_that_could_record_nothing_keeps_the_ids_that_python_derives(te
     team.file.write_text(text)
     team.sql("delete from relay.message_id_styles; delete from relay.source_tables")
     assert message_id_after(team, *stream, *SEND) is None
+    team.sql(EVENTS.replace("jobs", "others").format(id="bigserial", payload="json", more=TIME))
+    team.init(*stream, *SEND, table="others")
+    assert team.settings("others")["message_id"] == row_id(["created_at"], *CONTENTS)
 
 
 @pytest.mark.parametrize("column", ["created_at", '"CreatedAt"'])

@@ -100,8 +100,16 @@ def test_columns_that_are_not_sent_are_neither_hashed_nor_read(outbox):
 
 
 @pytest.mark.parametrize("times", [[], ["a"], ["a", '"B, ""c"""', "d"]])
-@pytest.mark.parametrize("contents", [["id"], ['"Id"', '"x)"'], ["t.*"]])
+@pytest.mark.parametrize("contents", [["id"], ['"Id"', '"x)"'], ["'a, b'", "(f(t, array[1, 2]))"]])
 def test_only_the_exact_text_is_a_row_hash(times, contents):
     row_hash = RowHash(times, contents)
     assert RowHash.parse(row_hash.sql) == row_hash
     assert RowHash.parse(row_hash.sql.replace("time()", "time())")) is None
+    assert RowHash.parse(RowHash(times, ["a)::text || (b"]).sql) is None
+
+
+def test_each_timestamp_counts(database_url):
+    table = "create table public.events (id integer, a timestamptz, b timestamp); insert into public.events values "
+    rows = ["(1, '2020-01-01', null)", "(1, '2020-01-01', '2020-01-02')", "(1, '2020-01-03', '2020-01-02')"]
+    sql = RowHash(["a", "b"], ["id"]).sql
+    assert len({hash_in(database_url, "public.events", table + row, sql=sql) for row in rows}) == 3

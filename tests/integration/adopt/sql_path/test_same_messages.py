@@ -197,11 +197,12 @@ def test_the_numbers_of_headers_arrive_unchanged(outbox, start, path, column_typ
 
 
 @pytest.mark.parametrize("message_id", [None, ROW_ID], ids=["python", "sql"])
-def test_a_header_with_an_exponent_stays_a_float(outbox, start, message_id):
+@pytest.mark.parametrize(("written", "stored"), [("1e2", "100.0"), ("-2.5E3", "-2500.0"), ("1e-20000", "0.0")])
+def test_a_header_with_an_exponent_stays_a_float(outbox, start, message_id, written, stored):
     outbox.sql(TABLE)
-    outbox.sql("insert into events (headers) values (%s)", '{"n": [1e2, 1e-20000, 1.10]}')
+    outbox.sql("insert into events (headers) values (%s)", f'{{"n": [{written}, 1.10]}}')
     drain(start(message_id=message_id))
-    assert outbox.sql("select headers ->> 'n' from relay.outbox") == [("[100.0, 0.0, 1.10]",)]
+    assert outbox.sql("select headers ->> 'n' from relay.outbox") == [(f"[{stored}, 1.10]",)]
 
 
 @pytest.mark.parametrize("message_id", [None, ROW_ID], ids=["python", "sql"])
