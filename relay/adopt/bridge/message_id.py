@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import psycopg
 
@@ -16,9 +16,12 @@ from relay.adopt.id_styles import IdStyle
 from relay.adopt.libraries.custom_table.checks import REFUSALS, TIMES
 from relay.adopt.libraries.custom_table.message_ids import RowHash, has_mark, with_mark
 from relay.adopt.libraries.custom_table.options import Expression, Source, is_marked, own_id_of, row_hash_in
-from relay.adopt.libraries.sql_text import is_one_expression, on_one_line, quoted
+from relay.adopt.libraries.sql_text import is_one_expression, parenthesized, quoted
 from relay.adopt.planning.drafts.draft import TEXTS, Draft, sql
 from relay.adopt.polling.sql_transfer import sql_path_obstacle
+
+HASHED_SETTINGS: Final = ("id", "kind", "kind_is", "body")
+"""The settings whose values a row hash repeats."""
 
 
 class IdChoice(NamedTuple):
@@ -86,7 +89,7 @@ def _contents(draft: Draft) -> list[str]:
 
     def term(value: Any) -> str:
         text = draft.sql_of(value)
-        return f"({on_one_line(text)})" if isinstance(value, dict) else text
+        return parenthesized(text) if isinstance(value, dict) else text
 
     keys = draft.keys
     id_value = keys.get("id", "id")
@@ -96,11 +99,13 @@ def _contents(draft: Draft) -> list[str]:
 
 
 def _updated(row_hash: RowHash, draft: Draft) -> RowHash:
-    """Return the hash without dropped timestamps, and with the draft's id, kind and body unless it covers them."""
-    times = [time for time in row_hash.times if draft.columns_in(time)]
+    """Return the hash with the table's present timestamps if one is gone, and with the draft's id, kind and body."""
+    has_all_times = all(draft.columns_in(time) for time in row_hash.times)
+    times = row_hash.times if has_all_times else _times(draft)
     contents = _contents(draft)
     is_covered = set(contents) <= set(row_hash.contents)
-    return RowHash(times, row_hash.contents if is_covered else contents)
+    names_no_column = "null" in contents  # The error for that setting is clearer than one for the hash.
+    return RowHash(times, row_hash.contents if is_covered or names_no_column else contents)
 
 
 def _suits_sql_path(draft: Draft, trial: Trial) -> bool:

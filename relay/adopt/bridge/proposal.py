@@ -15,7 +15,7 @@ from relay.adopt.bridge.config_file import ConfigFile
 from relay.adopt.bridge.draft import SINK_PREFIX, BridgeDraft
 from relay.adopt.bridge.facts import DONE, ROWS, Fact
 from relay.adopt.bridge.install import OwnerNeeded, table_steps
-from relay.adopt.bridge.message_id import parse_message_id
+from relay.adopt.bridge.message_id import HASHED_SETTINGS, parse_message_id
 from relay.adopt.bridge.names import Names, choose_names, read_known_names
 from relay.adopt.bridge.new_sink import sink_for_library, with_answers, with_readable_codec
 from relay.adopt.bridge.poller_sql import without_outer_quotes
@@ -29,6 +29,7 @@ from relay.adopt.planning.plan import Planner, Relation
 from relay.adopt.planning.toml_text import escaped
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
+from relay.config.interpolation import referenced
 from relay.config.key_paths import nearest
 from relay.config.load import load
 from relay.config.settings import Settings
@@ -188,6 +189,7 @@ def _revised_table(
         return {"adopt": {name: escaped(keys)}, "sinks": {sink: draft.sink}}
 
     def text_of(draft: BridgeDraft) -> str:
+        _refuse_variables_in_hash(sources.at("adopt", name), former_keys, draft.written_keys)
         return file.with_changes(sources, tree(former_keys, before), tree(draft.written_keys, draft))
 
     # An option that repeats the file's text stands for the same value, even if that text refers to a variable.
@@ -200,6 +202,21 @@ def _revised_table(
         else:
             del answers[key]  # A row hash is not among the draft's settings.
     return _with_options(TableProposal(name, None, file, before, text_of), request, answers)
+
+
+def _refuse_variables_in_hash(
+    unexpanded: Mapping[str, Any], before: Mapping[str, Any], after: Mapping[str, Any]
+) -> None:
+    """Raise `UsageError` if a new row hash would put the value of a variable into the file."""
+    message_id = after.get("message_id")
+    if message_id == before.get("message_id") or not row_hash_in(parse_message_id(message_id)):
+        return
+    for key in HASHED_SETTINGS:
+        if referenced(unexpanded.get(key)) and after.get(key) == before.get(key):
+            raise UsageError(
+                f"message_id must repeat the id, the kind and the body, but {key} refers to a variable, so edit the "
+                "file yourself: see relay docs reference/table.md#message-ids"
+            )
 
 
 def _with_options(proposal: TableProposal, request: Request, answers: Mapping[str, Any]) -> TableProposal:

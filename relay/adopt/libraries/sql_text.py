@@ -115,6 +115,11 @@ def without_qualifier(source: str, name: str, replacement: str = "") -> str:
     return source
 
 
+def parenthesized(source: str) -> str:
+    """Return SQL in parentheses. A line break ends a comment in it."""
+    return f"({source}\n)" if "--" in source else f"({source})"
+
+
 def unwrapped(source: str) -> str:
     """Return an expression without the parentheses around it. A subquery keeps them."""
     source = source.strip()

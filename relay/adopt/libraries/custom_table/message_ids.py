@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Self
 
-from relay.adopt.libraries.sql_text import is_one_expression, split_at
+from relay.adopt.libraries.sql_text import code_matches, is_one_expression
 
 MARK: Final = "/* move in SQL */"
 """The end of a `message_id` that selects the SQL path. Earlier releases would refuse a new key."""
@@ -50,7 +50,18 @@ class RowHash(NamedTuple):
 
 
 def _terms(sql: str) -> list[str]:
-    return [term for _, term in split_at(sql, ",")]
+    """Split SQL at the commas outside its brackets. `split_at` would mistake a column named `end` for a bracket."""
+    terms = []
+    start = depth = 0
+    for token in code_matches(sql):
+        if token[0] in ("(", "["):
+            depth += 1
+        elif token[0] in (")", "]"):
+            depth -= 1
+        elif token[0] == "," and depth == 0:
+            terms.append(sql[start : token.start()].strip())
+            start = token.end()
+    return [*terms, sql[start:].strip()]
 
 
 def has_mark(sql: str) -> bool:

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, Literal, Self, TypeGuard
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
 
 from relay.adopt.libraries.custom_table.message_ids import RowHash, has_mark, without_mark
-from relay.adopt.libraries.sql_text import code_tokens, is_one_expression, name_of, names_in
+from relay.adopt.libraries.sql_text import code_tokens, is_one_expression, name_of, names_in, parenthesized, quoted
 from relay.adopt.library import LibraryOptions
 from sinks.base import BadOption
 
@@ -188,7 +188,7 @@ class TableOptions(LibraryOptions):
                 yield key, source
         if source := self.own_message_id:
             yield "message_id", source
-        yield from (("message_id", source) for source in _hashed_sources(self.message_id))
+        yield from (("message_id", source) for source in self._hashed_sources())
         yield from (("id", source) for source in self.id_parts)
         yield from (("empty", source) for source in self.empty)
         yield from (("waiting" if source is self.waiting else "where", source) for source in self.conditions)
@@ -199,6 +199,17 @@ class TableOptions(LibraryOptions):
             yield "done", column
             if isinstance(value, Expression):
                 yield "done", value
+
+    def _hashed_sources(self) -> list[Source]:
+        """Return the values of a row hash. Those that repeat another setting are left out, so that errors name that."""
+        row_hash = row_hash_in(self.message_id)
+        if row_hash is None:
+            return []
+        settings = (*self.id_parts, self.kind, self.body)
+        repeated = {parenthesized(source.sql) for source in settings if isinstance(source, Expression)}
+        if self.kind_is is not None:
+            repeated.add(quoted(self.kind_is))
+        return [_source_of(sql) for sql in (*row_hash.times, *row_hash.contents) if sql not in repeated]
 
     def check(self) -> None:
         """Raise `BadOption` if the settings conflict with each other."""
@@ -237,18 +248,6 @@ def own_id_of(message_id: Source | None) -> Source | None:
     if not is_marked(message_id):
         return message_id
     return _source_of(without_mark(message_id.sql))
-
-
-def _hashed_sources(message_id: Source | None) -> list[Source]:
-    row_hash = row_hash_in(message_id)
-    if row_hash is None:
-        return []
-    # A constant kind cannot fail, and as an expression it would make each check read all unfinished rows.
-    return [_source_of(sql) for sql in (*row_hash.times, *row_hash.contents) if not _is_string(sql)]
-
-
-def _is_string(sql: str) -> bool:
-    return sql.startswith("'") and len(code_tokens(sql)) == 1
 
 
 def _source_of(sql: str) -> Source:

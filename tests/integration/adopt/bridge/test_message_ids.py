@@ -164,7 +164,7 @@ def test_a_row_that_is_sent_again_keeps_its_id_although_done_counts(team, stream
 @pytest.mark.parametrize(
     ("answer", "contents"),
     [
-        ("body = json_build_array(payload,  note)", ("id", "topic", "(json_build_array(payload, note))")),
+        ("body = json_build_array(payload, note)", ("id", "topic", "(json_build_array(payload, note))")),
         ("body = to_jsonb(t) - 'note'", ("id", "topic", "(to_jsonb(t) - 'note')")),
         ("kind = 'it''s, 5%'", ("id", "'it''s, 5%'", "payload")),
     ],
@@ -187,16 +187,37 @@ def test_the_hash_covers_each_column_of_the_id(team, stream):
     ("stored", "expected"),
     [
         (row_id(["created_at", "dropped_at"], *CONTENTS), row_id(["created_at"], *CONTENTS)),
+        (row_id(["former_name"], *CONTENTS), row_id(["created_at"], *CONTENTS)),
         (row_id(["created_at"], "id", "topic", "(to_json(dropped))"), row_id(["created_at"], *CONTENTS)),
         (row_id(["created_at"], "note", *CONTENTS), row_id(["created_at"], "note", *CONTENTS)),
     ],
-    ids=["dropped timestamp", "former body", "added column"],
+    ids=["dropped timestamp", "renamed timestamp", "former body", "added column"],
 )
 def test_init_repairs_a_hash_only_if_it_is_out_of_date(team, stream, stored, expected):
     team.sql(EVENTS.format(id="bigserial", payload="json", more=f"{TIME}, note text"))
     team.init(*stream, *SEND)
     replace_message_id(team, stored)
     assert message_id_after(team) == expected
+
+
+def test_the_hash_never_gets_the_value_of_a_variable(team, stream, monkeypatch):
+    monkeypatch.setenv("TOKEN", "secret")
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=TIME))
+    team.init(*stream, *SEND)
+    body = """body = { sql = "json_build_array(payload, '${TOKEN}')" }"""
+    text = team.file.read_text().replace('body = "payload"', body)
+    team.file.write_text(text)
+    assert team.relay.run("init", "--table", "jobs", "--yes").stderr == Facts("message_id ... body ... variable")
+    assert team.file.read_text() == text
+
+
+@pytest.mark.parametrize("setting", ["id=nope", 'id={ sql = "nope + 1" }', 'kind={ sql = "nope -- a comment" }'])
+def test_the_hash_does_not_obscure_a_wrong_answer(team, stream, setting):
+    team.sql(EVENTS.format(id="bigserial", payload="json", more=TIME))
+    team.init(*stream, *SEND)
+    done = team.relay.run("init", "--table", "jobs", "--yes", "--set", setting)
+    output = done.stdout + done.stderr
+    assert ("nope" in output, "column null" in output, "message_id:" in output) == (True, False, False)
 
 
 def test_a_timestamp_that_only_the_hash_reads_counts_as_not_sent(team, stream):

@@ -100,7 +100,9 @@ def test_columns_that_are_not_sent_are_neither_hashed_nor_read(outbox):
 
 
 @pytest.mark.parametrize("times", [[], ["a"], ["a", '"B, ""c"""', "d"]])
-@pytest.mark.parametrize("contents", [["id"], ['"Id"', '"x)"'], ["'a, b'", "(f(t, array[1, 2]))"]])
+@pytest.mark.parametrize(
+    "contents", [["id"], ['"Id"', '"x)"'], ["'a, b'", "(f(t.end, t.end, t.end) -- a, b\n)", "array[1, 2]"]]
+)
 def test_only_the_exact_text_is_a_row_hash(times, contents):
     row_hash = RowHash(times, contents)
     assert RowHash.parse(row_hash.sql) == row_hash
