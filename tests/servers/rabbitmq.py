@@ -158,8 +158,11 @@ max_message_size = {MAX_MESSAGE_SIZE}
         """Consume all that a queue holds."""
         with self.channel() as channel:
             count = channel.queue_declare(queue, passive=True).method.message_count
-            deliveries = channel.consume(queue, auto_ack=True) if count else iter(())
+            # With `auto_ack`, messages that arrive after the count would be consumed and lost.
+            deliveries = channel.consume(queue) if count else iter(())
             taken = [next(deliveries) for _ in range(count)]
+            if taken:
+                channel.basic_ack(taken[-1][0].delivery_tag, multiple=True)
         return [Delivery(method.routing_key, properties, body) for method, properties, body in taken]
 
     def _serves(self) -> bool:
