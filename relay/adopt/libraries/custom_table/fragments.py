@@ -22,7 +22,7 @@ from relay.adopt.libraries.custom_table.options import (
     TableOptions,
     columns_of,
 )
-from relay.adopt.libraries.sql_text import code_tokens, name_of
+from relay.adopt.libraries.sql_text import code_tokens, name_of, parenthesized
 from relay.adopt.library import identifier
 from relay.basics.statements import statement
 
@@ -249,9 +249,8 @@ def raw(source: Source) -> Composable:
     """Return the SQL of a column or an expression, for a statement that has parameters."""
     if isinstance(source, str):
         return part("column", identifier(source))
-    text: Any = source.sql.replace("%", "%%")
-    # The line break ends a comment in the expression.
-    return SQL("({}\n)" if "--" in text else "({})").format(SQL(text))
+    text: Any = parenthesized(source.sql.replace("%", "%%"))
+    return SQL(text)
 
 
 def part(name: LiteralString, value: Composable | None = None, **placeholders: Composable) -> Composed:
