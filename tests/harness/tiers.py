@@ -48,7 +48,7 @@ CORE = (
     # The engine and the schema.
     *_files("integration/claims", "claim_races one_call row_queue safeguards settle"),
     *_files("integration/order", "strict stuck_keys"),
-    *_files("integration/process", "delivery"),
+    *_files("integration/process", "delivery lease_margin"),
     *_files("integration/write", "routing"),
     *_files("integration/database", "schema_file"),
     *_files("security", "inventory"),
