@@ -230,7 +230,8 @@ def main(args: Sequence[str] | None = None) -> NoReturn:
     """
     _open_closed_streams()
     options = Globals()
-    words, pid = sys.argv[1:] if args is None else args, os.getpid()
+    words = sys.argv[1:] if args is None else args
+    pid = os.getpid()
     try:
         outcome = _run(words, options)
         # A usage error may come before click has read --json.

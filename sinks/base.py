@@ -209,7 +209,8 @@ def _alias_schedule_ahead(sink_class: type) -> None:
 
     The method is copied, since forwarding both ways would recurse when an override calls `super()`.
     """
-    new_name, old_name = "schedule_ahead_s", "hand_over_s"
+    new_name = "schedule_ahead_s"
+    old_name = "hand_over_s"
     namespace = next(vars(base) for base in sink_class.__mro__ if new_name in vars(base) or old_name in vars(base))
     if old_name not in namespace:
         setattr(sink_class, old_name, namespace[new_name])

@@ -41,7 +41,8 @@ class BuiltInKind(Kind):
 
     def __new__(cls, code: str, level: Level, why: str, fix: str, page: str, when: str = "", check: str = "") -> Self:
         kind = super().__new__(cls, code, level, why, fix, page)
-        kind.when, kind.check = when, check
+        kind.when = when
+        kind.check = check
         return kind
 
     @classmethod

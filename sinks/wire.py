@@ -157,5 +157,6 @@ def idempotency_key(message: Message) -> str:
 
     The separator is an underscore, because Standard Webhooks forbids dots in an id, and BullMQ forbids colons.
     """
-    text, replay = uuid_bytes(message.message_id).decode(), replay_of(message)
+    text = uuid_bytes(message.message_id).decode()
+    replay = replay_of(message)
     return f"{text}_{replay}" if replay else text

@@ -117,7 +117,8 @@ def check_not_replaced(query: Query, settings: Settings, changes: Difference) ->
     """
     if not changes or not (rows := query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})):
         return
-    seconds, file = rows[0][0], settings.sources.file
+    seconds = rows[0][0]
+    file = settings.sources.file
     if file is None or not os.path.isfile(file) or time.time() - os.path.getmtime(file) > seconds:
         raise FileReplaced("a later relay apply has replaced this configuration (see relay audit)")
 

@@ -36,7 +36,9 @@ The value is well below 1, because even a CPU-bound process waits for round trip
 """
 STARVED_CPU: Final = 0.2
 """If this fraction of the workers' time is CPU time, the rest may be spent waiting for a core."""
-SLOW_S, VERY_SLOW_S, MESSAGE_S = 0.02, 0.25, 0.0002
+SLOW_S = 0.02
+VERY_SLOW_S = 0.25
+MESSAGE_S = 0.0002
 """The seconds from which a round trip is slow, or very slow, after allowing `MESSAGE_S` for each of its messages."""
 
 
@@ -65,7 +67,8 @@ def diagnose(
     """Return the sink's bottleneck; None, without a query, if it is not behind. Raises as `Database.query` does."""
     if not is_behind(sink):
         return None
-    loads, top_key = [], None
+    loads = []
+    top_key = None
     for (report,) in database.query(statement("telemetry/bottlenecks/loads"), {"sink": sink.name}):
         with suppress(ValidationError):
             loads.append(Load.model_validate_json(report))
@@ -99,8 +102,10 @@ def judge(loads: Sequence[Load], top_key: TopKey | None, limit: LimitState | Non
         return Bottleneck(cause="failing_sends", evidence=evidence, remedy=remedy)
     if bottleneck := _rate_limit(total, len(loads), limit):
         return bottleneck
-    cpu, working_s = total.cpu_s / len(loads), total.send_s + total.database_s
-    send_s, query_s = total.send_s / (total.sends or 1), total.database_s / (total.queries or 1)
+    cpu = total.cpu_s / len(loads)
+    working_s = total.send_s + total.database_s
+    send_s = total.send_s / (total.sends or 1)
+    query_s = total.database_s / (total.queries or 1)
     times = f"A send takes {send_s * 1000:,.0f} ms, and a claim or settle {query_s * 1000:,.0f} ms"
     if total.slots:
         # Calls run alongside the worker's queries, so their times cannot be compared.

@@ -38,7 +38,8 @@ def crowding(database: Database, settings: Settings) -> str | None:
     ((max_connections, running_relays, other_relays, other_connections),) = database.query(
         statement("admin/apply/connection_limit")
     )
-    processes, per_process = max(running_relays, settings.run.processes), most_connections(settings)
+    processes = max(running_relays, settings.run.processes)
+    per_process = most_connections(settings)
     # The configurations of the server's other databases are unknown. Assume that they are like this one.
     other_demand = max(other_relays * per_process, other_connections)
     if database.pooled or 2 * (processes * per_process + other_demand) <= max_connections:

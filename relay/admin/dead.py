@@ -155,7 +155,8 @@ def find(database: Database, id: int, *, payload: bool) -> tuple[DeadMessage, De
     rows = database.query(statement("admin/dead/message"), params)
     if not rows:
         return None
-    field_count, encoding = len(DeadMessage._fields), database.encoding
+    field_count = len(DeadMessage._fields)
+    encoding = database.encoding
     max_attempts, dedupe_key, deaths, tokens, past_errors, priority = rows[0][field_count:]
     headers = headers_at(database, statement("admin/dead/headers"), params)
     details = DeadDetails(
@@ -213,7 +214,8 @@ def requeue(database: Database, ids: list[int], *, again: bool = False) -> Reque
 def count_duplicates(database: Database, filters: Filters) -> int:
     """Return how many matching messages a requeue would leave dead now, because a pending message or an earlier one of
     them has their dedupe_key."""
-    duplicates, seen_keys = 0, set[tuple[str, bytes, bytes | None]]()
+    duplicates = 0
+    seen_keys = set[tuple[str, bytes, bytes | None]]()
     for page in pages(database, filters):
         ids = [message.id for message in page]
         for sink, key, kind, is_taken in database.query(statement("admin/dead/dedupe_keys"), {"ids": ids}):
@@ -248,5 +250,6 @@ def unserved(database: Database, sinks: list[str]) -> list[tuple[str, str]]:
 
 def _message(row: tuple[Any, ...], encoding: str) -> DeadMessage:
     id, sink, kind, key, message_id, attempts, error, created_at, died_at = row
-    kind, key = text_of(kind, encoding) or "", text_of(key, encoding)
+    kind = text_of(kind, encoding) or ""
+    key = text_of(key, encoding)
     return DeadMessage(id, sink, kind, key, message_id, attempts, error, time_of(created_at), time_of(died_at))

@@ -185,7 +185,8 @@ def _differences(
         row = new or old
         if isinstance(row, RouteRow):
             share = "" if (row.lo, row.hi) == (0, 100) else f" with share [{row.lo}, {row.hi}]"
-            sink, title = row.sink, f"route {row.kind} → {row.sink}{share}"
+            sink = row.sink
+            title = f"route {row.kind} → {row.sink}{share}"
         else:
             sink, title = (row.name, f"sink {row.name}") if isinstance(row, SinkRow) else (None, f"schedule {row.name}")
         if old is None:

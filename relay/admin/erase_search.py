@@ -162,7 +162,8 @@ def history_steps(database: Database, selection: Selection, on_progress: Progres
     """Yield steps that cover the existing history batches with a number above `after`, oldest first."""
     ((last_batch,),) = _query(database, "last_batch", sink=selection.sink)
     params = {**asdict(selection), "upto": last_batch, "bytes": STEP_BYTES, "batches": STEP_ROWS}
-    first_batch, percent = None, 0
+    first_batch = None
+    percent = 0
     with on_progress("percent of the history searched", 100) as advance:
         while after < last_batch:
             ((lowest, after),) = _query(database, "next_batches", **params, after=after)

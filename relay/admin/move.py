@@ -242,7 +242,8 @@ def _batches(page: list[Candidate]) -> Iterator[list[Candidate]]:
     for message in page:
         if len(batch) == BATCH_MESSAGES or (batch and size_bytes + message.size_bytes > BATCH_BYTES):
             yield batch
-            batch, size_bytes = [], 0
+            batch = []
+            size_bytes = 0
         batch.append(message)
         size_bytes += message.size_bytes
     if batch:

@@ -99,7 +99,9 @@ def _outcomes_of_deleted(
         return {message.id: "delivered" if message.id in delivered_ids else "removed" for message in messages}
     if was_paused:
         return {message.id: "removed" for message in messages}
-    removed_ids, suspected_ids, all_suspected = set[str](), set[str](), False
+    removed_ids = set[str]()
+    suspected_ids = set[str]()
+    all_suspected = False
     for run in runs:
         if run.filter.get("sink", sink) != sink:
             continue

@@ -168,7 +168,8 @@ def store(conn: Connection[Any], changes: Sequence[tuple[ScheduleRow | None, Sch
     for old, new in changes:
         if new is None:
             continue
-        start, last_tick = now, None
+        start = now
+        last_tick = None
         if predecessor := old or _renamed_from(new, removed):
             position = positions[predecessor.name]
             start = min(now, position.next_tick - SECOND) if position.next_tick else now

@@ -24,7 +24,8 @@ def note_triggers(database: Database) -> None:
 
 def configured_adoptions(sources: Sources) -> tuple[list[AdoptionSettings], list[str]]:
     """Return the valid adoptions, and the section names of the invalid ones."""
-    adoptions, invalid_sections = [], []
+    adoptions = []
+    invalid_sections = []
     for name in sources.at("adopt") or ():
         try:
             adoptions.append(usable_adoption(sources.copy(), name))

@@ -133,7 +133,8 @@ class StoredPayloads:
             for message_id in requested_ids or self._message_ids
             if message_id.bytes[6:9] == _REQUEUE_MARKER
         }
-        matches, candidates = [], []
+        matches = []
+        candidates = []
         for payload in self._storages[sink].find(
             None if origins else requested_ids if everywhere else self._message_ids
         ):
@@ -153,7 +154,8 @@ class StoredPayloads:
 
     def _match_by_label(self, payload: Payload) -> bool | None:
         """Return whether an object meets the conditions other than the message_id; None if its name cannot tell."""
-        label, selection = payload.label, self._selection
+        label = payload.label
+        selection = self._selection
         if payload.message_id in self._unconditional_ids:
             return True
         if label is None:
@@ -175,7 +177,8 @@ class StoredPayloads:
         If several messages share a message_id, the object's hash identifies its message. That works only for an object
         without an envelope or encoding.
         """
-        selected_digests, other_digests = defaultdict[UUID, set[str]](set), defaultdict[UUID, set[str]](set)
+        selected_digests = defaultdict[UUID, set[str]](set)
+        other_digests = defaultdict[UUID, set[str]](set)
         ids = list({payload.message_id for payload in objects})
         for message_sink, message_id, is_selected, digest in owners(self._database, self._selection, ids):
             if message_sink == sink:
@@ -217,7 +220,8 @@ def open_storages(settings: BaseSettings, sink: str | None) -> Iterator[dict[str
 
 def _storage(settings: BaseSettings, sink: str) -> Storage:
     """Return a sink's storage. The secrets of its broker are not needed."""
-    path, sources = ("sinks", sink, "large_payloads"), settings.sources.copy()
+    path = ("sinks", sink, "large_payloads")
+    sources = settings.sources.copy()
     sources.resolve(path)
     try:
         return open_storage(sources.checked(build(sources, LargePayloads, path)), sink, TIMEOUT_S, patient=True)

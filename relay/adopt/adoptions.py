@@ -136,11 +136,9 @@ class Adoptions:
         This has its own thread, because a count can take longer than a head start lasts. Its connection is open only
         during a count.
         """
-        pause_s, inspection_timer, skipped_timer = (
-            FIRST_COUNT_S,
-            Interval(SAMPLE_INTERVAL_S),
-            Interval(MIN_COUNT_INTERVAL_S),
-        )
+        pause_s = FIRST_COUNT_S
+        inspection_timer = Interval(SAMPLE_INTERVAL_S)
+        skipped_timer = Interval(MIN_COUNT_INTERVAL_S)
         while not self._wait(pause_s):
             with closing(self._new_database("skipped jobs", brief=True)) as database:
                 for watch in self._backlogs.values():
@@ -157,7 +155,8 @@ class Adoptions:
 
     def _inspect(self, database: Database, *, count_skipped: bool) -> None:
         for mover in self._movers.values():
-            adoption, skip_list = mover.adoption, mover.poller.skip_list
+            adoption = mover.adoption
+            skip_list = mover.poller.skip_list
             # If the table cannot be read, the mover logs the reason.
             with suppress(RelayError):
                 # Without native workers, skipped rows fail the health check. Recount them at every inspection, so that

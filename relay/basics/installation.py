@@ -56,7 +56,8 @@ def _installer() -> list[str]:
 
 def _source(origin: dict[str, Any], extra: str) -> list[str] | None:
     """Return the installer's arguments for the content of `direct_url.json`, or None if that source is unusable."""
-    url, subdirectory = urlsplit(origin["url"]), origin.get("subdirectory", "")
+    url = urlsplit(origin["url"])
+    subdirectory = origin.get("subdirectory", "")
     if url.scheme == "file" and not Path(unquote(url.path), "" if "vcs_info" in origin else subdirectory).exists():
         return None
     if "vcs_info" in origin:

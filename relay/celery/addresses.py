@@ -79,7 +79,8 @@ def _sqs_fields(connection: Any, queue: str) -> dict[str, Any]:
 
 
 def _broadcast_address(connection: Any, exchange: str, routing_key: str) -> Address:
-    transport, options = connection.transport, connection.transport_options
+    transport = connection.transport
+    options = connection.transport_options
     if transport.driver_type == "sqs" or options.get("fanout_prefix", True) is not True:
         raise InvalidMessage(
             "a broadcast: expected RabbitMQ, or Redis with the default fanout_prefix; give the task outbox=False"

@@ -74,7 +74,8 @@ class Celery(celery.Celery):
     ) -> Any:
         # The next class in the MRO may come from a library that accepts these arguments only as keywords.
         options.update(zip(_POSITIONAL[: len(more)], more, strict=True))
-        producer, connection = options.get("producer"), options.get("connection")
+        producer = options.get("producer")
+        connection = options.get("connection")
         # Use `_tasks`, because reading `self.tasks` would finalize the application.
         fields = self.outbox_options(options.get("task_type") or self._tasks.get(name), outbox)
         if fields is not None and not connection and not (producer and self._is_another_broker(producer.connection)):
@@ -151,7 +152,8 @@ class Celery(celery.Celery):
         return []
 
     def _setting_problems(self) -> list[str]:
-        conf, problems = self.conf, []
+        conf = self.conf
+        problems = []
         uses_outbox = self.outbox_options(None) is not None
         if conf.task_always_eager:
             return []

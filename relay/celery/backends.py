@@ -69,7 +69,8 @@ def _on_task_call(backend: Any, original: Any, producer: Any, task_id: str) -> A
     if not (isinstance(producer, OutboxProducer) and backend.is_async):
         return original(producer, task_id)
     if isinstance(backend, RPCBackend) and not task_join_will_block():
-        queue, background = backend.binding, background_of(backend.app)
+        queue = backend.binding
+        background = background_of(backend.app)
         background.add(lambda kombu_producer: maybe_declare(queue(kombu_producer.channel)))
         background.wait()
     return None

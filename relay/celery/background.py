@@ -25,7 +25,8 @@ class Background:
     """The queued broker operations of one application. The thread and its connection end when the queue is idle."""
 
     def __init__(self, app: Any) -> None:
-        self._app, self._pid = app, os.getpid()
+        self._app = app
+        self._pid = os.getpid()
         self._changed = threading.Condition()
         self._queue: deque[Callable[[Any], object]] = deque()
         self._running = self._has_timed_out = False

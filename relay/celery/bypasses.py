@@ -31,7 +31,8 @@ def log_traceback(app: Any, failure: Unreachable) -> None:
     if failure.cause == "unavailable" or failure.__cause__ is None:
         return
     locations = [(frame.f_code, line) for frame, line in walk_tb(failure.__cause__.__traceback__)]
-    logged_errors, key = vars(app).setdefault("_outbox_explained", set()), (str(failure), *locations[-1:])
+    logged_errors = vars(app).setdefault("_outbox_explained", set())
+    key = (str(failure), *locations[-1:])
     if key not in logged_errors:
         logged_errors.add(key)
         text = "tasks bypass the outbox until this is mended: %s\n%s"

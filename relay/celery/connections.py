@@ -57,7 +57,8 @@ class DjangoConnection(PrivateConnection):
         from django.db import connections
 
         if self.conn is None:
-            settings, alias = self._template.settings_dict, self._template.alias
+            settings = self._template.settings_dict
+            alias = self._template.alias
             options = {**settings["OPTIONS"], "connect_timeout": _libpq_timeout(timeout_s)}
             options.pop("pool", None)
             self.conn = type(self._template)({**settings, "OPTIONS": options, "AUTOCOMMIT": True}, alias)
@@ -105,7 +106,8 @@ class SqlAlchemyConnection(PrivateConnection):
             origin += copy_context().values()
         if [*map(id, origin)] != [*map(id, self._origin)]:
             self.close()
-            self._pool, self._origin = self._copy_pool(template, is_null_pool=is_null_pool), origin
+            self._pool = self._copy_pool(template, is_null_pool=is_null_pool)
+            self._origin = origin
         _connect_timeout_s.set(_libpq_timeout(timeout_s))
         self.conn = _with_pool(self._engine, self._pool).connect()
         self._dbapi, self._driver = self.conn.connection.dbapi_connection, self.conn.connection.driver_connection
@@ -115,7 +117,8 @@ class SqlAlchemyConnection(PrivateConnection):
             return int(self._driver._transport.get_extra_info("socket").fileno())
 
     def begin(self) -> None:
-        conn, dbapi = self.conn, self._dbapi
+        conn = self.conn
+        dbapi = self._dbapi
         isolation_level = getattr(dbapi, "isolation_level", None) or getattr(self._driver, "isolation_level", None)
         is_read_committed = (
             not isolation_level and getattr(conn.dialect, "default_isolation_level", None) == "READ COMMITTED"

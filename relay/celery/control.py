@@ -110,7 +110,8 @@ class Control(control.Control):
             tasks = transactions.in_transaction(self.app)
         except ConfigError:
             tasks = None
-        count, undecided_ids = 0, []
+        count = 0
+        undecided_ids = []
         for task_id in task_ids:
             if tasks is None or (cancelled := tasks.cancel(str(message_id_of(task_id)))) is None:
                 undecided_ids.append(task_id)

@@ -39,9 +39,12 @@ class Skipped(Unreachable):
 
 def unreachable(error: BaseException, *, may_quote_task: bool) -> Unreachable:
     """Return the exception for the caller. Its text omits the original message, which may quote a task."""
-    cause, state = cause_of(error), sqlstate_of(error)
+    cause = cause_of(error)
+    state = sqlstate_of(error)
     failure = Unreachable(f"{_TEXTS[cause]} ({type(error).__name__}{f', SQLSTATE {state}' if state else ''})")
-    failure.cause, failure.may_quote_task, failure.__cause__ = cause, may_quote_task, error
+    failure.cause = cause
+    failure.may_quote_task = may_quote_task
+    failure.__cause__ = error
     return failure
 
 

@@ -122,7 +122,8 @@ class PsycopgTasks(Tasks):
     def enter(self) -> None:
         self.committed = False
         if self.conn.info.transaction_status == _IDLE:  # A statement of the application may have ended a transaction.
-            self._has_begun, self._joined = False, []
+            self._has_begun = False
+            self._joined = []
 
     def is_open(self) -> bool:
         self._notice_missed_end()
@@ -136,7 +137,9 @@ class PsycopgTasks(Tasks):
     def _notice_missed_end(self) -> None:
         """If the transaction has ended unobserved, assume that it committed, so that no task is lost."""
         if self._has_begun and self.conn.info.transaction_status == _IDLE:
-            self.committed, self._has_begun, self._joined = True, False, []
+            self.committed = True
+            self._has_begun = False
+            self._joined = []
 
     def _observe(self, execute: Any, command: Any, *args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
         text = command if isinstance(command, bytes) else b""
@@ -151,7 +154,8 @@ class PsycopgTasks(Tasks):
         finally:
             if text in (b"COMMIT", b"ROLLBACK"):
                 self.committed |= outcome == "committed"
-                self._savepoints, self._has_begun = [], False
+                self._savepoints = []
+                self._has_begun = False
                 self._end(outcome)
             elif text.startswith(b"BEGIN"):
                 self._has_begun = True
@@ -289,7 +293,8 @@ def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:
     the database refuses tasks that a worker sends. In a worker, raising the error would fail the running task, and no
     caller would retry it.
     """
-    from_worker, rows = any(send.from_worker for send in sends), rows_in(sends)
+    from_worker = any(send.from_worker for send in sends)
+    rows = rows_in(sends)
     if not (rows and (from_worker or _seems_read_only(driver))):
         insert(conn, rows)
         return True

@@ -48,7 +48,10 @@ class _Job:
     """One transaction, shared by the caller that waits for it and the thread that runs it."""
 
     def __init__(self, database: Database, steps: list[Callable[[Any], Any]], timeout_s: float, commits: bool) -> None:
-        self.database, self.steps, self.timeout_s, self.commits = database, steps, timeout_s, commits
+        self.database = database
+        self.steps = steps
+        self.timeout_s = timeout_s
+        self.commits = commits
         self.context = copy_context()
         self.deadline = monotonic() + timeout_s
         self.done = threading.Event()
@@ -88,7 +91,8 @@ class _ThreadConnection:
 
     def _run(self, job: _Job) -> None:
         in_pool.set(True)
-        was_open, job.error = self._connection is not None, None
+        was_open = self._connection is not None
+        job.error = None
         try:
             self._transact(job)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, and a hook may raise anything
@@ -114,7 +118,8 @@ class _ThreadConnection:
         connection.begin()
         limits = SqlCall(statement("celery/celery/limits"), {"ms": str(round(job.timeout_s * 3000))}, returns_rows=True)
         run_sync(connection.conn, [limits], require_transaction=False)
-        job.results, job.began_steps = [], True
+        job.results = []
+        job.began_steps = True
         for step in job.steps:
             job.extend_deadline(job.timeout_s)
             job.results.append(step(connection.conn))

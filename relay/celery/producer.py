@@ -34,7 +34,8 @@ def in_one_write(apply: Callable[..., Any]) -> Callable[..., Any]:
             return apply(group, *args, **options)
         group_sends: list[tuple[Send, bool]] = []
         children = parent.request.children if (parent := group.app.current_worker_task) else []
-        earlier_children, token = len(children), _group.set(group_sends)
+        earlier_children = len(children)
+        token = _group.set(group_sends)
         try:
             try:
                 result = apply(group, *args, **options)

@@ -31,8 +31,10 @@ if ARGV[3] ~= '0' then redis.call('SET', KEYS[3], 1, 'EX', ARGV[3]) else redis.c
 def _record(app: Any, tag: object, bit: int, error: str = "") -> None:
     if not isinstance(tag, str) or not (match := _TAG.fullmatch(tag)):
         return
-    key, index = f"outbox-relay:pushes:{match[1]}:results", int(match[2])
-    keys, running_s = (key, f"{key}:{index}", f"{key}:{index}:running"), _RUNNING_S if bit == _STARTED else 0
+    key = f"outbox-relay:pushes:{match[1]}:results"
+    index = int(match[2])
+    keys = (key, f"{key}:{index}", f"{key}:{index}:running")
+    running_s = _RUNNING_S if bit == _STARTED else 0
     # Celery logs the error of a signal's receiver, and runs the task all the same.
     with app.pool.acquire(block=True, timeout=5) as connection:
         connection.default_channel.client.eval(_SCRIPT, 3, *keys, 4 * index + bit, error, running_s)

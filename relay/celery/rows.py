@@ -131,7 +131,8 @@ def rows_of(
         celery_header["compression"] = get_encoder(options["compression"])[1]
     if isinstance(wait := fields.get("max_wait"), int | float):  # A signature in a chain cannot carry a timedelta.
         fields = {**fields, "max_wait": timedelta(seconds=wait)}
-    message_id, rows = message_id_of(headers["id"]), list[NewRow]()
+    message_id = message_id_of(headers["id"])
+    rows = list[NewRow]()
     for queue, address in addresses(app, connection, declared_queues, exchange, routing_key, priority):
         row_headers = {"queue": queue, "celery": celery_header | address}
         if str(message_id) != headers["id"]:

@@ -59,7 +59,8 @@ class bind:
     def __enter__(self) -> Any:
         if iscoroutinefunction(getattr(_unwrap(self._target), "execute", None)):
             raise UsageError("bind: `delay` cannot await this connection; with asyncio, bind one of SQLAlchemy")
-        tasks, outer = tasks_of(self._target), _binding.get()
+        tasks = tasks_of(self._target)
+        outer = _binding.get()
         self._outer = outer if outer and outer.conn is not None else None
         self._has_committed = False
         if self._outer is None or self._outer.conn is not self._target:
@@ -97,13 +98,15 @@ async def asend(signature: Any, **options: Any) -> Any:
     """
     if not hasattr(signature, "apply_async"):
         raise UsageError(f"asend: expected a signature, such as task.s(1), got {type(signature).__name__}")
-    send, conn = partial(signature.apply_async, **options), bound()
+    send = partial(signature.apply_async, **options)
+    conn = bound()
     tasks = None if conn is None else tasks_of(conn)
     with_django = uses_django() if tasks is None else isinstance(tasks, DjangoTasks)
     if tasks and not with_django and tasks.is_open():
         return send()
     # Keep only a Django binding, because a scoped session would resolve to a different session in another thread.
-    binding_token, caller = _binding.set(_binding.get() if with_django else None), sys._getframe(1)
+    binding_token = _binding.set(_binding.get() if with_django else None)
+    caller = sys._getframe(1)
     line_token = awaiting_line.set((caller.f_code.co_filename, caller.f_lineno))
     try:
         if not with_django:

@@ -165,7 +165,8 @@ class SessionTasks(Tasks):
         # SQLAlchemy also fires this event when a savepoint is released, and the tasks are not written then. If the
         # outer transaction commits while a savepoint is open, the event can fire twice with the same savepoint. The
         # second of those events writes the tasks.
-        savepoint, previous_savepoint = session.get_nested_transaction(), self._committing
+        savepoint = session.get_nested_transaction()
+        previous_savepoint = self._committing
         self._committing = savepoint
         if savepoint is None or savepoint is previous_savepoint:
             session.flush()  # Listeners of the flush may add tasks.
@@ -177,7 +178,8 @@ class SessionTasks(Tasks):
 
     def _after_commit(self, session: Any) -> None:
         if not session.in_nested_transaction():
-            self._changed, self.committed = False, True
+            self._changed = False
+            self.committed = True
             self._is_wrapped |= any(conn.in_transaction() for conn in self._connections)
             self._end("committed")
 
@@ -290,7 +292,9 @@ class ConnectionTasks(Tasks):
 
     def _on_commit(self, *_: object) -> None:
         self._write()
-        self._savepoints, self.committed, self._only_reads = [], True, False
+        self._savepoints = []
+        self.committed = True
+        self._only_reads = False
         self._end("committed")
 
     def _on_rollback_savepoint(self, *_: object) -> None:
@@ -298,5 +302,7 @@ class ConnectionTasks(Tasks):
         self._end("dropped", self._savepoints.pop() if self._savepoints else 0)
 
     def _on_rollback(self, *_: object) -> None:
-        self._unwritten, self._savepoints, self._only_reads = [], [], False
+        self._unwritten = []
+        self._savepoints = []
+        self._only_reads = False
         self._end("dropped")

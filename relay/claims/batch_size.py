@@ -105,7 +105,9 @@ class SendTimer:
 
     def start(self) -> None:
         """Note the start of a send."""
-        self._started_at, self._cut_at, self._is_cut = time.monotonic(), None, False
+        self._started_at = time.monotonic()
+        self._cut_at = None
+        self._is_cut = False
 
     def must_stop(self) -> bool:
         """Return whether the sink must start no further message of this send."""
@@ -128,7 +130,8 @@ class SendTimer:
                 for outcome in outcomes
             ]
             if 0 < (started_count := len(marked_outcomes) - marked_outcomes.count(UNSENT)) < len(marked_outcomes):
-                self.limit, self._steady_sends_left = started_count, STEADY_SENDS
+                self.limit = started_count
+                self._steady_sends_left = STEADY_SENDS
                 return marked_outcomes
         seconds = time.monotonic() - self._started_at
         slow_send_s, self._slow_send_s = self._slow_send_s, None
@@ -140,7 +143,8 @@ class SendTimer:
         elif has_backlog and self._cut_at is None and seconds > self._target_s:
             if slow_send_s is None or seconds < 0.75 * slow_send_s:
                 self.limit = max(1, int(self._target_s / message_s / 2))
-                self._slow_send_s, self._message_s = seconds, message_s
+                self._slow_send_s = seconds
+                self._message_s = message_s
                 return outcomes
             self._target_s = 2 * seconds
         self._target_s = max(SEND_S, min(self._target_s, 2 * seconds))
@@ -157,8 +161,10 @@ class SendTimer:
 
     def timed_out(self, messages: int) -> None:
         """Lower `limit` to a quarter of the batch that has timed out. Fast sends raise the limit again."""
-        self.limit, self._message_s = max(1, messages // 4), None
+        self.limit = max(1, messages // 4)
+        self._message_s = None
 
     def start_over(self) -> None:
         """Lower `limit` to 1, from where it doubles again, because one message may have failed a whole batch."""
-        self.limit, self._message_s = 1, None
+        self.limit = 1
+        self._message_s = None

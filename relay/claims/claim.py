@@ -194,7 +194,8 @@ def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
                 unsent[row_id] = f"{headers[REFUSED]}; a requeue sends it as it is"
         if not MIN_TIMESTAMP_US < created_at < MAX_TIMESTAMP_US:
             unsent[row_id] = "its created_at is not between the years 1 and 9999"
-        created_us, tokens = created_at + EPOCH_2000_US, tuple(tokens) if tokens else ()
+        created_us = created_at + EPOCH_2000_US
+        tokens = tuple(tokens) if tokens else ()
         messages.append(
             new_tuple(
                 Message, (row_id, kind, key, payload, body, headers, message_id, attempt or 1, created_us, tokens)

@@ -60,10 +60,8 @@ def _validate(outcome: Any) -> Outcome:
             return outcome
         case Retry(reason, delay_s, counted, max_attempts):
             # With 0.0 as the first argument of `max`, a NaN becomes 0.
-            delay_s, has_own_backoff = (
-                min(max(0.0, float(delay_s)), LONGEST_RETRY_DELAY_S),
-                bool(outcome.has_own_backoff),
-            )
+            delay_s = min(max(0.0, float(delay_s)), LONGEST_RETRY_DELAY_S)
+            has_own_backoff = bool(outcome.has_own_backoff)
             traces = _tracebacks(outcome)
             return Retry(
                 sanitize(reason), delay_s, bool(counted), max_attempts, has_own_backoff=has_own_backoff, **traces

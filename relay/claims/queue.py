@@ -170,7 +170,8 @@ class Queue(ABC):
 
         `token` identifies the claim, and must never have been used. By default it is random.
         """
-        token, limit = token or uuid4(), min(limit, self._sizer.limit)
+        token = token or uuid4()
+        limit = min(limit, self._sizer.limit)
         try:
             if (result := self._claim_chosen(limit, token)) is None:
                 shares = self._chooser.abandon_choice()

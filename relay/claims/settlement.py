@@ -182,7 +182,8 @@ class _SettlementBuilder:
                 assert_never(outcome)
 
     def _retry(self, row: Row, key: str | None, outcome: Retry) -> None:
-        reason, delay_s = outcome.reason, outcome.after
+        reason = outcome.reason
+        delay_s = outcome.after
         if not outcome.counted:
             delay_s = max(delay_s, UNCOUNTED_RETRY_S)
             if key is None:
@@ -200,7 +201,8 @@ class _SettlementBuilder:
             )
 
     def _defer(self, row: Row, key: str | None, outcome: Defer) -> None:
-        reason, name = outcome.reason, outcome.destination
+        reason = outcome.reason
+        name = outcome.destination
         if name is None or name == self._sole_destination:
             # The message stays ready, with the reason as its last error.
             self._release_uncounted(row, reason, 0.0)

@@ -148,7 +148,8 @@ class Watermarks:
         self.note_server(server)
         generation = self.snapshot.generation
         if generation != self._generation:
-            self._horizon, self._generation = CommitHorizon(0), generation
+            self._horizon = CommitHorizon(0)
+            self._generation = generation
         if last_id < max(self.snapshot.commit_horizon, self._horizon.next):
             self.forget()
             return

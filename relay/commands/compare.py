@@ -82,7 +82,8 @@ def compare(
     with database_of(options, "relay compare", timeout=STATEMENT_TIMEOUT_S) as (database, settings):
         sample = _read_sample(database, settings, name, columns, sink, rows, wait)
         sink = sink or _only_kafka_sink(options, list(sample.by_sink))
-        kafka_settings, deadline = sink_settings(options, sink) if sink else None, time.monotonic() + wait
+        kafka_settings = sink_settings(options, sink) if sink else None
+        deadline = time.monotonic() + wait
         while True:
             is_last = time.monotonic() >= deadline
             sample.refresh(database)

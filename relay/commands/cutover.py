@@ -396,7 +396,8 @@ def _verify_waiting_period(options: Globals, database: Database, adoption: Adopt
     from relay.adopt.cutover.steps import running_state
     from relay.adopt.cutover.verify import verify
 
-    state, period = running_state(database, adoption.name), timedelta(seconds=adoption.gates.verified)
+    state = running_state(database, adoption.name)
+    period = timedelta(seconds=adoption.gates.verified)
     if state.share < 100 or all(gate.holds for gate in recorded_gates(database, adoption) if gate.name == "verified"):
         return
     if datetime.now(UTC) < state.changed_at + period:
@@ -433,7 +434,9 @@ def _print_leaks(leak_report: Leaks) -> None:
 
 
 def _print(name: str, sink: str, adoption: AdoptionSettings, cutover_status: CutoverStatus) -> None:
-    state, native, outbox = cutover_status.state, cutover_status.native, cutover_status.relay
+    state = cutover_status.state
+    native = cutover_status.native
+    outbox = cutover_status.relay
     table = ".".join(adoption.adapter.table)
     finished_text = "" if state.finished_at is None else f"; finished {utc(state.finished_at)}"
     measured = "" if cutover_status.measured_share is None else f" (measured: about {cutover_status.measured_share} %)"

@@ -146,7 +146,8 @@ def show(options: Globals, id: int | UUID, sink: str | None, payload: bool, as_j
 
 def _table_row(message: DeadMessage) -> tuple[str, ...]:
     error = cut(one_line(message.error), LONGEST_ERROR)
-    kind, key = cut(message.kind, LONGEST_TEXT), cut(message.key or "", LONGEST_TEXT)
+    kind = cut(message.kind, LONGEST_TEXT)
+    key = cut(message.key or "", LONGEST_TEXT)
     return (str(message.id), message.sink, kind, key, str(message.attempts), timestamp(message.died_at), error)
 
 
@@ -267,12 +268,14 @@ def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **para
 
     with database_of(options, "relay dead discard", SCAN_TIMEOUT_S) as (database, _):
         filters, matched, missing_ids = _select_messages(database, "discard", is_confirmed=yes or dry_run, **params)
-        discarded, blocked = 0, list[tuple[str, str]]()
+        discarded = 0
+        blocked = list[tuple[str, str]]()
         if not dry_run:
             with progress("discarded", matched) as advance:
                 for page in pages(database, filters):
                     batch = discard(database, [message.id for message in page])
-                    discarded, blocked = discarded + len(batch.ids), blocked + batch.blocked
+                    discarded = discarded + len(batch.ids)
+                    blocked = blocked + batch.blocked
                     advance(len(page))
     blocked = list(dict.fromkeys(blocked))
     if as_json:
@@ -311,10 +314,8 @@ def _select_messages(
         print_notice(f"{copies}: this applies to all of them; --sink or an id chooses one")
     existing_ids = {name for message in named_messages for name in (message.id, message.message_id)}
     requested_ids: list[int | UUID] = [*sorted(filters.ids or ()), *(filters.message_ids or ())]
-    matched, missing_ids = (
-        count(database, filters),
-        [name for name in dict.fromkeys(requested_ids) if name not in existing_ids],
-    )
+    matched = count(database, filters)
+    missing_ids = [name for name in dict.fromkeys(requested_ids) if name not in existing_ids]
     if matched and not is_confirmed:
         confirm(f"{verb.capitalize()} {counted(matched, 'dead message')}?")
     return filters, matched, missing_ids
@@ -342,7 +343,8 @@ def _wait(database: Database, messages: list[RequeuedMessage]) -> None:
     """Wait until the messages have left the outbox, and say what keeps their sinks from delivering."""
     from relay.admin.dead import still_pending, unserved
 
-    waiting_ids, sinks = [message.id for message in messages], sorted({message.sink for message in messages})
+    waiting_ids = [message.id for message in messages]
+    sinks = sorted({message.sink for message in messages})
     reported = set[tuple[str, str]]()
     with progress("left the queue", len(waiting_ids)) as advance:
         while waiting_ids:

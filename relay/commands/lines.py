@@ -44,12 +44,16 @@ def batches(descriptor: int) -> Iterator[list[Line]]:
     Raises:
         BadLine: a line cannot be read. The batch that it would have joined is dropped.
     """
-    splitter, batch, characters, deadline = _Splitter(), list[Line](), 0, 0.0
+    splitter = _Splitter()
+    batch = list[Line]()
+    characters = 0
+    deadline = 0.0
     try:
         while not splitter.ended:
             if batch and not select.select([descriptor], [], [], max(deadline - time.monotonic(), 0))[0]:
                 yield batch
-                batch, characters = [], 0
+                batch = []
+                characters = 0
             for line in splitter.feed(os.read(descriptor, _CHUNK_BYTES)):
                 if not batch:
                     deadline = time.monotonic() + BATCH_WAIT_S
@@ -57,7 +61,8 @@ def batches(descriptor: int) -> Iterator[list[Line]]:
                 characters += len(line.text)
                 if len(batch) >= BATCH_LINES or characters >= BATCH_CHARACTERS:
                     yield batch
-                    batch, characters = [], 0
+                    batch = []
+                    characters = 0
     except BadLine as error:
         error.first_unwritten_line = batch[0].number if batch else error.first_unwritten_line
         raise
@@ -84,7 +89,9 @@ class _Splitter:
             self._add(piece)
             # When files are joined with `cat`, a byte-order mark can appear at the start of any line.
             line = Line(self._line_number, "".join(self._pieces).removeprefix(BOM).strip(" \t\v\f"))
-            self._line_number, self._pieces, self._line_bytes = self._line_number + 1, [], 0
+            self._line_number = self._line_number + 1
+            self._pieces = []
+            self._line_bytes = 0
             if line.text:
                 yield line
         if not self.ended:

@@ -25,7 +25,8 @@ CONFIRM_TIMEOUT_S = 10.0
 """Seconds that `confirm` waits for input when standard input is not a terminal."""
 
 
-LONGEST_TEXT, LONGEST_ERROR = 100, 500
+LONGEST_TEXT = 100
+LONGEST_ERROR = 500
 """The maximum lengths of table cells, in characters: for a kind or key, and for an error."""
 
 LONGEST_FIELD = 2000
@@ -103,7 +104,8 @@ def stream_json(messages: Iterable[Mapping[str, Any]]) -> None:
 
     After an error the list is left unclosed, so that a reader cannot mistake it for a complete list.
     """
-    options, separator = _globals(), "[\n"
+    options = _globals()
+    separator = "[\n"
     for message in messages:
         options.printed_list = True
         sys.stdout.write(separator + json.dumps(jsonable(message)))

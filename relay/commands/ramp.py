@@ -192,7 +192,8 @@ def print_tallies(current_ramp: Ramp) -> None:
 
 
 def _report(ended_ramp: Ramp, jobs: list[MovedJob] | None, advice: str, as_json: bool) -> None:
-    name, summary = ended_ramp.adoption, one_line(ended_ramp.summary())
+    name = ended_ramp.adoption
+    summary = one_line(ended_ramp.summary())
     if not as_json:
         print_tallies(ended_ramp)
         if jobs:

@@ -68,7 +68,8 @@ def _reshard(database: Database, sink: str, shards: int) -> tuple[int, int]:
     """Run all steps. Return the former number of shards, and the number of moved messages."""
     from relay.admin import reshard as resharding
 
-    old_shards, moved = None, 0
+    old_shards = None
+    moved = 0
     try:
         if (old_shards := resharding.begin(database, sink, shards, on_notice=print_notice)) is None:
             raise unknown_sink(database, sink)

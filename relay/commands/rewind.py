@@ -44,7 +44,8 @@ def rewind(options: Globals, sink: str, to: timedelta | datetime, yes: bool, as_
         raise UsageError(f'expected a sink with the key consume ({nearest(sink, consuming_sinks)}), got "{sink}"')
     # The broker's clock timestamps its messages, so the database's clock would be no more accurate than the local one.
     target_time = datetime.now(UTC) - to if isinstance(to, timedelta) else to
-    group, time_text = consuming_sinks[sink].subscription.group, target_time.isoformat(timespec="seconds")
+    group = consuming_sinks[sink].subscription.group
+    time_text = target_time.isoformat(timespec="seconds")
     with database_of(options, "relay rewind") as (database, _), closing(open_source(consuming_sinks[sink])) as source:
         if not yes:
             confirm(f'Make group "{group}" run all messages since {time_text}, and no earlier ones?')

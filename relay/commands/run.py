@@ -68,7 +68,8 @@ def run(
     for sink in sinks:
         if sink not in base.shards:
             raise UsageError(f'--sink: expected a configured sink ({nearest(sink, base.shards)}), got "{sink}"')
-    grace_s, timeout_s = _seconds("--grace", grace), _seconds("--stop-timeout", stop_timeout)
+    grace_s = _seconds("--grace", grace)
+    timeout_s = _seconds("--stop-timeout", stop_timeout)
     processes = base.run.processes if processes is None else processes
     if not 1 <= processes <= MAX_PROCESSES:
         raise UsageError(f"--processes: expected a number from 1 to {MAX_PROCESSES}, got {processes}")

@@ -447,7 +447,9 @@ def _samples(
     from relay.python_jobs.interface import read_lags
     from relay.telemetry.source_tables import read_adopted
 
-    previous_reading, lags, lag_timer = None, {}, Interval(LAG_INTERVAL_S)
+    previous_reading = None
+    lags = {}
+    lag_timer = Interval(LAG_INTERVAL_S)
     while True:
         try:
             tables = []

@@ -137,9 +137,11 @@ def _warn_of_unknown(database: Database, settings: BaseSettings, sinks: str | No
     if not sinks:
         return
     try:
-        sink_names, origin = applied_sinks(database), "applied"
+        sink_names = applied_sinks(database)
+        origin = "applied"
     except ActionRequired:  # This role lacks the privilege to read the sinks.
-        sink_names, origin = list(settings.shards), "configured here"
+        sink_names = list(settings.shards)
+        origin = "configured here"
     for name in filter(None, sinks.split(",")):
         if name not in sink_names:
             print_notice(
@@ -152,12 +154,14 @@ def _unrouted_warning(database: Database, settings: BaseSettings, kind: str) -> 
     from relay.admin import routing
 
     if routing.may_read_routes(database):
-        is_routed, origin = bool(routing.routes(database, kind=kind)), "applied"
+        is_routed = bool(routing.routes(database, kind=kind))
+        origin = "applied"
     else:
         routes = settings.sources.at("routes")
         if not isinstance(routes, list) or not all(isinstance(route, dict) for route in routes):
             return None
-        is_routed, origin = any(matches(str(route.get("kind")), kind) for route in routes), "configured here"
+        is_routed = any(matches(str(route.get("kind")), kind) for route in routes)
+        origin = "configured here"
     if is_routed:
         return None
     return f'Warning: no route that is {origin} matches kind "{shown_key(kind)}": its messages wait until one does'

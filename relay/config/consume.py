@@ -37,7 +37,8 @@ def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
     consumers = {}
     for consumer in sources.at("sinks") or ():
         if source_name(sources, consumer) == name:
-            scratch, path = sources.copy(), ("sinks", consumer)
+            scratch = sources.copy()
+            path = ("sinks", consumer)
             for key in ("order", "consume"):
                 scratch.resolve((*path, key), needed=False)
             keys = build(scratch, SinkKeys, path, only=("type", "order"))
@@ -48,7 +49,8 @@ def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
 
 def raw_sink_settings(sources: Sources, name: str) -> Any:
     """Return all raw values on which a sink's settings depend. Callers compare the results to detect a change."""
-    sink, source = sources.expanded("sinks", name), sources.expanded("sinks", source_name(sources, name) or "")
+    sink = sources.expanded("sinks", name)
+    source = sources.expanded("sinks", source_name(sources, name) or "")
     return sink, source, is_consumed(sources, name), ordered_consumers(sources, name)
 
 
@@ -74,7 +76,9 @@ def with_source(
         return sink
     if (kind := sink.consume.foreign_kind) and not any(matches(pattern, kind) for pattern in sink.consume.kinds):
         sources.problem((*path, "consume", "foreign_kind"), "a kind that consume.kinds matches, or nothing would run")
-    name, names, scratch = sink.consume.sink, sources.at("sinks"), sources.copy(same_files=True)
+    name = sink.consume.sink
+    names = sources.at("sinks")
+    scratch = sources.copy(same_files=True)
     if name not in names:
         sources.problem((*path, "consume", "sink"), f"a configured sink ({nearest(name, names)})")
         return sink
@@ -119,7 +123,8 @@ def _conflicts(
     for other_name in sources.at("sinks"):
         if other_name == sink.name or not source_name(sources, other_name):
             continue
-        scratch, path = sources.copy(), ("sinks", other_name, "consume")
+        scratch = sources.copy()
+        path = ("sinks", other_name, "consume")
         scratch.resolve(path)
         keys = build(scratch, Consume, path)
         if scratch.problems or keys is None or (broker := broker_of(keys.sink)) is None:

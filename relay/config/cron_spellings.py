@@ -121,7 +121,8 @@ def _from_interval(seconds: int) -> str:
 
 
 def _from_words(words: re.Match[str]) -> str:
-    hour, minute = 12 if words["time"] == "noon" else int(words["hour"] or 0), int(words["minute"] or 0)
+    hour = 12 if words["time"] == "noon" else int(words["hour"] or 0)
+    minute = int(words["minute"] or 0)
     if (words["half"] and not 1 <= hour <= 12) or (words["hour"] and not (words["half"] or words["minute"])):
         raise ValueError('a time such as "5pm" or "17:00", or a cron expression such as "0 17 * * *"')
     if words["half"]:
@@ -136,7 +137,8 @@ def _from_systemd(event: re.Match[str]) -> str:
         return re.sub(r"\b0+(?=\d)", "", (event[name] or default).replace("..", "-"))
 
     _check_year(field("year", "*"))
-    days, day = field("days", "*"), field("day", "-*")
+    days = field("days", "*")
+    day = field("day", "-*")
     if day.startswith("~") and day != "~1" and (days == "*" or day != "~7/1"):
         raise ValueError('a day that is counted from the start of the month, or L for its last day, as in "0 0 L * *"')
     day = "l" if day == "~1" else day.removeprefix("-")
@@ -146,7 +148,8 @@ def _from_systemd(event: re.Match[str]) -> str:
         weeks = {"1-7": "#1", "8-14": "#2", "15-21": "#3", "22-28": "#4", "~7/1": "l"}
         if day not in weeks or days.upper() not in DAYS:
             raise ValueError('either days of the week or days of the month, or a form such as "0 9 * * MON#1"')
-        days, day = f"{DAYS.index(days.upper()) if weeks[day] == 'l' else days}{weeks[day]}", "*"
+        days = f"{DAYS.index(days.upper()) if weeks[day] == 'l' else days}{weeks[day]}"
+        day = "*"
     return _join_fields(field("second", "0"), field("minute", "0"), field("hour", "0"), day, field("month", "*"), days)
 
 

@@ -48,7 +48,8 @@ def effective_of_sink(settings: Settings, name: str) -> list[Effective]:
 
     For a sink in `settings.broken`, only the explicit settings are returned. For an unknown sink, the list is empty.
     """
-    sources, root = settings.sources, ("sinks", name)
+    sources = settings.sources
+    root = ("sinks", name)
     table = _dump(settings)["sinks"].get(name) or (sources.shown(root) if name in settings.broken else None)
     leaves = _leaves(table, root) if isinstance(table, dict) and table else ()
     return [

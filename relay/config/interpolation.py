@@ -49,7 +49,8 @@ class BadReference(ValueError):
 
     def __init__(self, expected: str, got: str) -> None:
         super().__init__(expected, got)
-        self.expected, self.got = expected, got
+        self.expected = expected
+        self.got = got
 
 
 def check_limits(value: Any) -> None:
@@ -163,7 +164,8 @@ def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPat
             return "${"
         text = resolve(match[1], path)
         # Replace other references by a placeholder, so that their punctuation is not taken for the URL's.
-        before, after = _REFERENCE.sub("x", value[: match.start()]), _REFERENCE.sub("x", value[match.end() :])
+        before = _REFERENCE.sub("x", value[: match.start()])
+        after = _REFERENCE.sub("x", value[match.end() :])
         is_password = _MARKER not in mask_url(before + _MARKER + after)
         if not (is_password or is_verbatim(path)) and _is_unquoted_after(before, match[1], path):
             text = unquoted(text)

@@ -173,7 +173,8 @@ def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
             sources = settings.sources
     sinks, broken_sinks = _read_tables(sources, "sinks", partial(_read_sink, brokers=False, stored=True))
     schedules, broken_schedules = _read_tables(sources, "schedules", read_schedule)
-    routes, route_count = [], len(sources.at("routes") or ())
+    routes = []
+    route_count = len(sources.at("routes") or ())
     for index in range(route_count):
         sources.resolve(("routes", index))
         with suppress(ConfigError):
@@ -236,7 +237,8 @@ def _read_tables(
     sources: Sources, section: str, read: Callable[[Sources, str], Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Call `read` for each named table of `section`. Return the valid results, and the others' problems, by name."""
-    valid_tables, problems = {}, {}
+    valid_tables = {}
+    problems = {}
     for name in sources.at(section) or ():
         try:
             valid_tables[name] = sources.checked(read(sources, name))
@@ -296,7 +298,8 @@ def _require_stored(sources: Sources, name: str) -> None:
 
 def _read_route(sources: Sources, index: int) -> Route | None:
     path = ("routes", index)
-    sink, sinks = sources.text_of((*path, "sink")) or sources.at(*path, "sink"), sources.at("sinks") or ()
+    sink = sources.text_of((*path, "sink")) or sources.at(*path, "sink")
+    sinks = sources.at("sinks") or ()
     if isinstance(sink, str) and sink not in sinks:
         sources.problem((*path, "sink"), f"a configured sink ({nearest(sink, sinks)})")
     route = build(sources, Route, path)

@@ -36,7 +36,8 @@ class PlugInError(UsageError):
 
     def __init__(self, expected: str, got: str) -> None:
         super().__init__(f"expected {expected}, got {got}")
-        self.expected, self.got = expected, got
+        self.expected = expected
+        self.got = got
 
 
 class UnknownPlugIn(PlugInError):

@@ -48,7 +48,8 @@ def _check(schedule: Schedule, settings: Settings) -> Iterator[tuple[str, str]]:
 def _day_fields_warning(cron: str) -> str | None:
     """Return a warning if both fields of days are set, and the expression probably means that both must match."""
     fields = cron.split()
-    days, weekdays = fields[-3], fields[-1]
+    days = fields[-3]
+    weekdays = fields[-1]
     span = re.fullmatch(r"(\d+)-(\d+)", days)
     # Two forms suggest that both fields are meant to match: six fields, as in Spring, which requires both, and a
     # seven-day range, which usually means something like "the first Monday".

@@ -116,7 +116,8 @@ def read_schedule(sources: Sources, name: str) -> Schedule | None:
     if not NAME.fullmatch(name):
         expected = 'a schedule name of 1 to 63 characters from a-z, 0-9, "_" and "-"'
         sources.problem(path, expected, json.dumps(name, ensure_ascii=False))
-    schedule, sinks = build(sources, Schedule, path), sources.at("sinks") or ()
+    schedule = build(sources, Schedule, path)
+    sinks = sources.at("sinks") or ()
     if schedule is None:
         return None
     try:

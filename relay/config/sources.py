@@ -146,7 +146,8 @@ class Sources:
             value = self.resolve_again(path)
         except BadReference as error:
             raise DatabaseUnavailable(f"{spell(path)}: expected {error.expected}, got {error.got}") from error
-        url, region = libpq_url(value) if isinstance(value, str) else loaded_url, self.at("database", "aws_iam_region")
+        url = libpq_url(value) if isinstance(value, str) else loaded_url
+        region = self.at("database", "aws_iam_region")
         return with_token(url, region) if region else url
 
     def servers(self, path: KeyPath, loaded_urls: Sequence[str]) -> dict[str, Callable[[], str]]:
@@ -171,7 +172,8 @@ class Sources:
 
     def text_of(self, path: KeyPath) -> str | None:
         """Return the text that a `RELAY_` variable or references supply for exactly `path`, or None if none do."""
-        raw_value, value = find(self._raw_tree, path), self.at(*path)
+        raw_value = find(self._raw_tree, path)
+        value = self.at(*path)
         if isinstance(value, str):
             return value if path in self._origins or referenced(raw_value) else None
         if path not in self._origins or isinstance(raw_value, str):

@@ -25,7 +25,8 @@ class BadText(ValueError):
 
     def __init__(self, expected: str, got: str) -> None:
         super().__init__(f"expected {expected}, got {got}")
-        self.expected, self.got = expected, got
+        self.expected = expected
+        self.got = got
 
 
 class TooDeep(BadText):

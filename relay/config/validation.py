@@ -154,7 +154,8 @@ def _record_errors(
     expected: dict[KeyPath, list[str]] = {}
     defaults: dict[KeyPath, str] = {}
     for error in errors:
-        loc, error_path = error["loc"], _error_path(sources, model, path, error)
+        loc = error["loc"]
+        error_path = _error_path(sources, model, path, error)
         if error["type"] == "extra_forbidden":
             _record_unknown_key(sources, error_path, [*_fields(model, loc[:-1]), *(besides if len(loc) == 1 else ())])
             continue
@@ -178,14 +179,16 @@ def _error_path(sources: Sources, model: type[BaseModel], path: KeyPath, error: 
 
 
 def _record_unknown_key(sources: Sources, path: KeyPath, valid_names: list[str]) -> None:
-    key, variable = str(path[-1]), sources.variable(path)
+    key = str(path[-1])
+    variable = sources.variable(path)
     if key == "service" and not variable:
         sources.problem(path, "this key at the top of the file, before the first section", "it in a section")
         return
     if variable and variable.endswith(key.upper()):
         # Suggest variable names, since the key was given as a variable.
         stem = variable.removesuffix(key.upper())
-        key, valid_names = variable, [stem + word.upper() for word in valid_names]
+        key = variable
+        valid_names = [stem + word.upper() for word in valid_names]
     sources.problem(path, f"a known key ({nearest(key, valid_names)})", f'"{key}"')
 
 
@@ -198,10 +201,8 @@ def _build_from_valid_keys(model: type[M], table: Mapping[str, Any], errors: lis
         return model.model_validate(valid_values)
     # A valid key may depend on an invalid one, as `burst` does on `rate`. Add the keys one at a time, so that only such
     # dependent keys fall back to their defaults.
-    instance, accepted_values = (
-        None,
-        {key: value for key, value in valid_values.items() if key in fields and fields[key].is_required()},
-    )
+    instance = None
+    accepted_values = {key: value for key, value in valid_values.items() if key in fields and fields[key].is_required()}
     for addition in ({}, *({key: valid_values[key]} for key in fields if key in valid_values)):
         with suppress(ValidationError):
             instance = model.model_validate(accepted_values | addition)
@@ -210,7 +211,8 @@ def _build_from_valid_keys(model: type[M], table: Mapping[str, Any], errors: lis
 
 
 def _describe_expected(model: type[BaseModel], error: ErrorDetails) -> str:
-    kind, context = error["type"], error.get("ctx", {})
+    kind = error["type"]
+    context = error.get("ctx", {})
     if kind == "is_instance_of":
         return ""  # No file can hold a Python object. The union's other member describes the valid input.
     if kind == "value_error":

@@ -58,7 +58,8 @@ def _convert_typed(text: str, members: list[Any], current_value: Any) -> Any:
 
 def _convert_untyped(sources: Sources, path: KeyPath, text: str) -> Any:
     """Return the value of a client option, or of a part of a message. Neither has a declared type."""
-    value, is_option = parsed_or_text(text), path[0] == "sinks" and "client" in path[2:]
+    value = parsed_or_text(text)
+    is_option = path[0] == "sinks" and "client" in path[2:]
     is_built_in = is_option and sources.at(*path[:2], "type") in tuple(EXTRAS)
     if (is_option and is_verbatim(path)) or (is_built_in and _IDENTIFIER.search(str(path[-1]))):
         return text
@@ -71,7 +72,8 @@ def _convert_untyped(sources: Sources, path: KeyPath, text: str) -> Any:
 
 def _union_members(annotation: Any) -> Iterator[Any]:
     """Yield the alternatives of a union, without `Annotated`."""
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin in (Annotated, Union, UnionType):
         for argument in arguments[:1] if origin is Annotated else arguments:
             yield from _union_members(argument)

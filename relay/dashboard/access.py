@@ -56,7 +56,8 @@ class Access:
     def person(self, request: Request) -> Person | None:
         """Return the configured user that the trusted proxy's header names or, for a request that is not from that
         proxy, the user of a valid session cookie; None if there is no such user."""
-        settings, session = self._settings, request.session
+        settings = self._settings
+        session = request.session
         if settings.proxy_header and self._is_from_proxy(request):
             # Require exactly one header. If a proxy appends its header to the client's, the client could otherwise
             # choose the user.
@@ -144,7 +145,8 @@ def _is_same_origin(headers: Headers, hosts: tuple[str, ...]) -> bool:
         return headers["sec-fetch-site"] == "same-origin"
     if "origin" not in headers:
         return True
-    origin, host = headers["origin"].partition("://")[2].lower(), headers["host"].lower()
+    origin = headers["origin"].partition("://")[2].lower()
+    host = headers["host"].lower()
     if _without_port(origin) == _without_port(host):
         # nginx's $host has no port.
         return host in (origin, _without_port(origin))
@@ -168,10 +170,12 @@ class PathPrefix:
     prefix for links in `scope["prefix"]`: the configured one, else that of the header `X-Forwarded-Prefix`."""
 
     def __init__(self, app: ASGIApp, prefix: str) -> None:
-        self._app, self._prefix = app, prefix
+        self._app = app
+        self._prefix = prefix
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        path, forwarded = scope["path"], Headers(scope=scope).get("x-forwarded-prefix", "").removesuffix("/")
+        path = scope["path"]
+        forwarded = Headers(scope=scope).get("x-forwarded-prefix", "").removesuffix("/")
         if f"{path}/".startswith(f"{self._prefix}/"):
             path = path.removeprefix(self._prefix) or "/"
         prefix = self._prefix or (forwarded if PATH_PREFIX.fullmatch(forwarded) else "")
@@ -186,7 +190,8 @@ class Guard:
     """
 
     def __init__(self, app: ASGIApp, hosts: tuple[str, ...]) -> None:
-        self._app, self._hosts = app, hosts
+        self._app = app
+        self._hosts = hosts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:

@@ -93,7 +93,8 @@ def application(site: Site) -> ASGIApp:
 
 def _endpoint(site: Site, view: View) -> Callable[[Request], Awaitable[Response]]:
     async def endpoint(request: Request) -> Response:
-        person, is_post = site.access.person(request), request.method == "POST"
+        person = site.access.person(request)
+        is_post = request.method == "POST"
         params = await _read_parameters(request)
         visit = Visit(site, request, person, params or {})
         if params is None:
@@ -154,14 +155,16 @@ def _to_login(visit: Visit) -> Response:
 
 
 def _login(visit: Visit) -> Response:
-    request, access = visit.request, visit.site.access
+    request = visit.request
+    access = visit.site.access
     # Redirect only to local paths. Browsers read "//host" and "/\host" as another site, and ignore tabs and line breaks
     # in a URL.
     target = visit.params.get("next", "")
     target = target if re.fullmatch(r"/(?![/\\])[!-~]*", target) else "/"
     if request.method != "POST":
         return visit.render("login", next=target, problem=None)
-    address, name = access.address(request), visit.params.get("name", "")
+    address = access.address(request)
+    name = visit.params.get("name", "")
     if access.must_wait(address, name):
         return visit.render("login", 429, next=target, problem="Too many wrong passwords. Wait a minute.")
     if not access.sign_in(request, address, name, visit.params.get("password", "")):

@@ -68,8 +68,10 @@ def _group(sink: str, kind: str, pattern: str, rows: list[Row], is_complete: boo
     # Use the common prefix only if all errors were read. Unread errors may share only the pattern's constant parts.
     prefix = os.path.commonprefix(errors) if is_complete else ""  # noqa: RUF071  (texts, not paths)
     common = max([prefix, *constant_parts], key=len)
-    messages, accuracy = sum(row["messages"] for row in rows), "exact" if is_complete else "minimum"
+    messages = sum(row["messages"] for row in rows)
+    accuracy = "exact" if is_complete else "minimum"
     if sum(row["messages"] for row in rows if "weight" in row) >= MIN_SAMPLED:
-        messages, accuracy = round(sum(row["messages"] * row.get("weight", 1) for row in rows)), "estimate"
+        messages = round(sum(row["messages"] * row.get("weight", 1) for row in rows))
+        accuracy = "estimate"
     error_text = errors[0] if len(errors) == 1 and is_complete else pattern
     return Group(sink, kind, error_text, common, messages, accuracy, max(row["died_at"] for row in rows))

@@ -56,7 +56,8 @@ def search(database: BoundedDatabase, name: str, params: Mapping[str, Any], afte
     if index == INDEXES["due"] and after is not None and after.endswith("|parked"):
         index = INDEXES["held"]
     matches: list[Row] = []
-    examined_rows, deadline = 0, time.monotonic() + SEARCH_S
+    examined_rows = 0
+    deadline = time.monotonic() + SEARCH_S
     while True:
         # Use a smaller window for parked messages, because each needs a look-up of its key to determine its state.
         window = WINDOW // 2 if index == INDEXES["held"] else WINDOW
@@ -69,9 +70,11 @@ def search(database: BoundedDatabase, name: str, params: Mapping[str, Any], afte
         if not window_rows or window_rows[-1]["nth"] < window:
             if index != INDEXES["due"]:
                 return Page(matches, None)
-            index, after = INDEXES["held"], None
+            index = INDEXES["held"]
+            after = None
             continue
-        after, examined_rows = window_rows[-1]["position"], examined_rows + window
+        after = window_rows[-1]["position"]
+        examined_rows = examined_rows + window
         if time.monotonic() > deadline:
             return Page(matches, after, examined_rows if len(matches) < rows else 0)
 

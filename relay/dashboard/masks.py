@@ -40,7 +40,8 @@ def paths_under(root: str, paths: Iterable[str]) -> Suffixes:
 def masked(text: bytes, suffixes: Suffixes, encoding: str = "utf-8") -> bytes:
     """Return the JSON `text`, which may be cut off, with each value that `suffixes` (from `paths_under`) match replaced
     by `"***"`. Names match in any case; all other bytes are kept."""
-    pieces, kept_from = [], 0
+    pieces = []
+    kept_from = 0
     for start, end in _spans(text, suffixes, encoding) if suffixes else ():
         pieces += [text[kept_from:start], MASK]
         kept_from = end
@@ -49,9 +50,12 @@ def masked(text: bytes, suffixes: Suffixes, encoding: str = "utf-8") -> bytes:
 
 def indented(text: bytes) -> bytes:
     """Indent JSON text to one value a line, leaving its tokens unchanged."""
-    pieces, depth, previous_token = [], 0, b""
+    pieces = []
+    depth = 0
+    previous_token = b""
     for token in _TOKEN.findall(text):
-        closes, opened = token in b"}]", previous_token in (b"{", b"[")
+        closes = token in b"}]"
+        opened = previous_token in (b"{", b"[")
         depth -= closes
         if previous_token == b"," or closes != opened:
             pieces.append(b"\n" + b"  " * min(depth, MAX_INDENT))
@@ -76,7 +80,8 @@ def _spans(text: bytes, suffixes: Suffixes, encoding: str) -> Iterator[tuple[int
                 level.index += 1
                 suffixes = _step(level.suffixes, str(level.index))
         elif expects_name:
-            suffixes, expects_name = _step_by_name(levels[-1].suffixes, _name(token, encoding)), False
+            suffixes = _step_by_name(levels[-1].suffixes, _name(token, encoding))
+            expects_name = False
         elif token == b":":
             continue
         elif () in suffixes:

@@ -136,7 +136,8 @@ def _step(min_step: float, resolution: float, *, is_time: bool) -> float:
 
 
 def _path(values: dict[float, float], percent: Callable[[float], float], top: float, gap_s: float) -> str:
-    steps, previous_timestamp = [], -math.inf
+    steps = []
+    previous_timestamp = -math.inf
     for timestamp, value in values.items():
         position = f"{percent(timestamp) / 100 * WIDTH:.1f} {HEIGHT - value / top * HEIGHT:.1f}"
         # A line of no length is drawn as a dot, so a single minute can be seen.

@@ -31,7 +31,8 @@ GRACE_S: Final = 1.0
 """Seconds that the client waits beyond the statement time-out before it gives up on a server that does not answer."""
 STANDBY_LAG_WARNING_S: Final = 60.0
 """Pages warn if the standby has replayed no commit for this many seconds."""
-_BYTEA, _TIMESTAMPTZ = 17, 1184
+_BYTEA = 17
+_TIMESTAMPTZ = 1184
 
 
 class BoundedDatabase(Database):
@@ -156,7 +157,9 @@ class PanelReader:
     """
 
     def __init__(self, primary: Pool, standby: Pool | None, cache: dict[str, Panel[Any]]) -> None:
-        self._primary, self._standby, self._cache = primary, standby, cache
+        self._primary = primary
+        self._standby = standby
+        self._cache = cache
         self._unavailable: dict[Pool, RelayError] = {}
         self.from_standby = False
 

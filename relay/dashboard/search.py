@@ -151,7 +151,8 @@ def step(database: BoundedDatabase, terms: Terms, position: Position, rows: int)
     """Search on from `position` until `rows` messages are found, or for `lists.SEARCH_S` seconds. Raises as
     `Database.query` does."""
     matches: list[Row] = []
-    pages, deadline = FIRST_PAGES, time.monotonic() + lists.SEARCH_S
+    pages = FIRST_PAGES
+    deadline = time.monotonic() + lists.SEARCH_S
     while True:
         started_at = time.monotonic()
         read = _pending if position.table == "pending" else _newest_first
@@ -161,10 +162,12 @@ def step(database: BoundedDatabase, terms: Terms, position: Position, rows: int)
         if len(matches) == rows:
             return Step(matches, Position(position.source, matches[-1]["major"], matches[-1]["minor"], seen), part.done)
         if part.next:
-            position, is_quick = part.next._replace(seen=seen), time.monotonic() - started_at < QUICK_S
+            position = part.next._replace(seen=seen)
+            is_quick = time.monotonic() - started_at < QUICK_S
             pages = min(2 * pages, MAX_PAGES) if is_quick else pages
         elif later_passes := STARTS[SOURCES.index(position.source) + 1 :]:
-            position, pages = later_passes[0 if len(seen) < MAX_SEEN else -1]._replace(seen=seen), FIRST_PAGES
+            position = later_passes[0 if len(seen) < MAX_SEEN else -1]._replace(seen=seen)
+            pages = FIRST_PAGES
         else:
             return Step(matches, None)
         if time.monotonic() > deadline:

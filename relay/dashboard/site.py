@@ -32,7 +32,8 @@ class Site:
     """
 
     def __init__(self, settings: Settings, config: DashboardSettings) -> None:
-        self.settings, self.config = settings, config
+        self.settings = settings
+        self.config = config
         self.access = Access(config)
         self.templates = templates()
         self._panel_cache: dict[str, Panel[Any]] = {}
@@ -87,7 +88,9 @@ class Visit:
     """
 
     def __init__(self, site: Site, request: Request, person: Person | None, params: Mapping[str, str]) -> None:
-        self.site, self.request, self.params = site, request, params
+        self.site = site
+        self.request = request
+        self.params = params
         self._person = person
         self.reader = site.reader()
         self.panel = self.reader.panel

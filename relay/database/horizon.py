@@ -75,7 +75,8 @@ def read_horizon(primary: Database, standbys: Mapping[str, Database] | None = No
         DatabaseUnavailable, ActionRequired: the primary cannot be read.
     """
     ((_, sees_all),) = primary.query(statement("database/database/horizon_server"))
-    all_holders, errors = holders(primary), {}
+    all_holders = holders(primary)
+    errors = {}
     for name, standby in (standbys or {}).items():
         try:
             if is_standby(standby):

@@ -165,7 +165,8 @@ class Pool:
         return database
 
     def _host_of(self, user: PooledDatabase, *, waits_for_preferred: bool) -> Database | None:
-        host, dedicated_connection = user.host, user.own
+        host = user.host
+        dedicated_connection = user.own
         if host is None or dedicated_connection is None or not host.is_open:
             return None
         if host not in self._idle:

@@ -63,7 +63,8 @@ def check_version(database: Database, *, has_adoptions: bool = False) -> None:
                 f'the migration of schema "relay" has not finished {remaining_steps[0]}; run: relay migrate'
             )
         return
-    required_version, version = migrations()[-1].version, pending_migrations[0].version - 1
+    required_version = migrations()[-1].version
+    version = pending_migrations[0].version - 1
     problem = (
         f'schema "relay" is at version {version}, this release needs {required_version}'
         if version

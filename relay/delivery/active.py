@@ -58,7 +58,8 @@ class ClaimOrigin(Origin):
 
 def origin_of(active_claim: ActiveClaim, max_attempts: int, is_stopping: Callable[[], bool]) -> ClaimOrigin:
     """Return the origin of a claim's jobs, which are about to be scheduled. `max_attempts` is the sink's limit."""
-    claim, cancellation = active_claim.claim, Cancellation(active_claim.lease.lost, is_stopping)
+    claim = active_claim.claim
+    cancellation = Cancellation(active_claim.lease.lost, is_stopping)
     start_by = time.monotonic() + START_WITHIN_S
     origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active_claim)
     origin.max_attempts = max_attempts

@@ -163,7 +163,8 @@ class CallEngine(Engine):
         """Delete a cancelled job's message. The operator's command has usually deleted the message already, but not if
         the message has a `dedupe_key`, or was still in a broker.
         """
-        claim, row_id = cast(ClaimOrigin, job.origin).active.claim, job.message.id
+        claim = cast(ClaimOrigin, job.origin).active.claim
+        row_id = job.message.id
         shard = next(row.shard or 0 for row in claim.rows if row.id == row_id)
         self.queue.database.run(
             statement("delivery/running/delete_message"), {"sink": claim.sink, "shard": shard, "id": row_id}
@@ -176,7 +177,8 @@ class CallEngine(Engine):
             self._write(ended_jobs, ids)
 
     def _write(self, ended_jobs: EndedJobs, ids: dict[ActiveClaim, set[int]]) -> None:
-        result, requested_at = sent_of(ended_jobs, ids), time.monotonic()
+        result = sent_of(ended_jobs, ids)
+        requested_at = time.monotonic()
         result.overflow_names = self._overflow.names()
         try:
             is_written = result.active.context.run(self._settler.settle, result, partial(self._capacity, top_up=True))
@@ -262,7 +264,8 @@ class CallEngine(Engine):
             return
         jobs = self._jobs_of(active_claim, preset_outcomes)
         lanes = link_lanes(self._sender.sink, jobs, ordered=claim.ordered)
-        last_attempt_ids, waiting_jobs = last_attempts(claim, self._settings.max_attempts), list[ScheduledJob]()
+        last_attempt_ids = last_attempts(claim, self._settings.max_attempts)
+        waiting_jobs = list[ScheduledJob]()
         if active_claim.purpose == NORMAL_PURPOSE:
             self._overflow.mark_for_parking(claim, lanes)
             if last_attempt_ids and self._concurrent_sink().capacity().messages == 1:
@@ -272,7 +275,8 @@ class CallEngine(Engine):
                 0.0 if waiting_jobs or _is_fragile(claim, last_attempt_ids) else self._prefetch_after(claim)
             )
             if waiting_jobs:
-                active_claim.is_scheduled, self._pending_split = True, (lanes, waiting_jobs)
+                active_claim.is_scheduled = True
+                self._pending_split = (lanes, waiting_jobs)
             else:
                 self._start_lanes(active_claim, lanes)
 

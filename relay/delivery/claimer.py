@@ -29,7 +29,8 @@ SLOW_CLAIM_SHARE = 0.1
 A time-out of that next claim would roll the settle back too. Also, the heartbeat does not renew the new claim's lease
 until the round trip has ended.
 """
-SLOW_SKIP_S, SKIP_SHARE = 0.02, 0.2
+SLOW_SKIP_S = 0.02
+SKIP_SHARE = 0.2
 """In an ordered sink, a claim skips the keys that are running. It may read their whole backlog, and find nothing. If
 that takes longer than `SLOW_SKIP_S` seconds, the worker pauses, so that such claims take `SKIP_SHARE` of its time.
 """
@@ -100,10 +101,12 @@ class Claimer:
     def settle(self, claim: Claim, settlement: Settlement, capacity: int) -> None:
         """Settle a claim, and raise as `Queue.settle` does. The same round trip may claim `capacity` messages."""
         if self._may_claim_ahead(claim, settlement) and (limit := min(capacity, self._sender.usual_allowance())):
-            requested_at, self._unconfirmed_token = time.monotonic(), self._sender.sink.new_token()
+            requested_at = time.monotonic()
+            self._unconfirmed_token = self._sender.sink.new_token()
             with self._queue.database.pinned():
                 next_claim = self._queue.settle_and_claim(claim, settlement, limit, self._unconfirmed_token)
-            self._next_claim, self.has_next_result = self._accept_claim(next_claim, NORMAL_PURPOSE, requested_at), True
+            self._next_claim = self._accept_claim(next_claim, NORMAL_PURPOSE, requested_at)
+            self.has_next_result = True
             return
         with self._queue.database.pinned():
             self._queue.settle(claim, settlement)
@@ -120,7 +123,8 @@ class Claimer:
         """Start the heartbeat and the trace span of a claim that was requested at `requested_at`, a `time.monotonic()`.
         Any thread may call this.
         """
-        context, resources = Context(), ExitStack()
+        context = Context()
+        resources = ExitStack()
         settings = self._shared.settings
         # A job must have stopped by the end of its lease, when another relay may start it.
         share = BrokerLease.SHARE if settings.runs_jobs else 1.0

@@ -75,7 +75,8 @@ class DatabaseCalls:
             raise
         if self.database_error is not None:
             log.info("database works again", code="database_recovered", sink=self._sink)
-            self.database_error, self.schema_fits = None, True
+            self.database_error = None
+            self.schema_fits = True
         self._backoff.reset()
         return result
 

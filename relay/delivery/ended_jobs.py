@@ -143,7 +143,8 @@ def pool_refused(ended_jobs: EndedJobs, recovery: Recovery) -> None:
     rows = {row.id: row for active_claim in ids_by_claim(ended_jobs.jobs) for row in active_claim.claim.rows}
     for jobs in jobs_by_send.values():
         active_claim = cast(ClaimOrigin, jobs[0].origin).active
-        claim, messages = active_claim.claim, [job.message for job in jobs]
+        claim = active_claim.claim
+        messages = [job.message for job in jobs]
         partial_claim = Claim(
             claim.token, claim.sink, [rows[message.id] for message in messages], messages, 0, ordered=claim.ordered
         )

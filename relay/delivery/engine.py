@@ -148,7 +148,8 @@ class Engine(ABC):
 
     def _read(self, active_claim: ActiveClaim, max_bytes: int | None = None) -> bool:
         """Fetch the data of a message that was claimed without it. Return False if that failed and ended the claim."""
-        claim, limit = active_claim.claim, max_bytes or self._settings.message_bytes
+        claim = active_claim.claim
+        limit = max_bytes or self._settings.message_bytes
         failure = self._calls.read(
             claim.messages[0].id, lambda: self.queue.read(claim, min(limit, self._sender.sink.largest or limit))
         )

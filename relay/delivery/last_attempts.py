@@ -27,7 +27,8 @@ def split_off_waiting(
 
     Return the lanes that remain, and the jobs that were taken out.
     """
-    kept_lanes, removed_jobs = list[ScheduledJob](), list[ScheduledJob]()
+    kept_lanes = list[ScheduledJob]()
+    removed_jobs = list[ScheduledJob]()
     for first_job in lanes:
         if first_job.outcome is None and first_job.message.id in last_attempt_ids and free_slots <= 0:
             removed_jobs += first_job.lane()

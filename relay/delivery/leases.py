@@ -92,7 +92,8 @@ class Leases:
 
     def _record_expiry(self, sink: str, expired_at: float, seconds: float) -> None:
         # A single outage ends many leases within one lease length. Only a later loss shows that the fault repeats.
-        previous_expiry, remembered_s = self._expired_at.get(sink, -math.inf), REMEMBERED_LEASES * seconds
+        previous_expiry = self._expired_at.get(sink, -math.inf)
+        remembered_s = REMEMBERED_LEASES * seconds
         if expired_at >= previous_expiry + seconds:
             self._expired_at[sink] = expired_at
             if expired_at < previous_expiry + remembered_s:

@@ -83,7 +83,9 @@ class OverflowParking:
 
     def mark_for_parking(self, claim: Claim, lanes: Sequence[ScheduledJob]) -> None:
         """Give each lane beyond a slow destination's capacity an outcome that makes the settle park the lane."""
-        capacities, unavailable, overflow = self.capacities(), self._queue.shared.destinations.unavailable, []
+        capacities = self.capacities()
+        unavailable = self._queue.shared.destinations.unavailable
+        overflow = []
         parked_for = {row.id: row.destination for row in claim.rows} if capacities else {}
         # Messages that were parked before get the capacity first, because they have waited for their turn already.
         for job in sorted(lanes if capacities else (), key=lambda job: parked_for[job.message.id] is None):
@@ -108,7 +110,8 @@ class OverflowParking:
         freed_destinations = {
             job.destination or "" for job in ended_jobs if job.call is not None
         } & self._overflows.keys()
-        capacities, unparked_ids = self.capacities(), list[int]()
+        capacities = self.capacities()
+        unparked_ids = list[int]()
         with suppress(RelayError):  # The unparking is retried when the next call ends, and by maintenance.
             for name in freed_destinations - self._queue.shared.destinations.unavailable.keys():
                 unparked_ids += self._unpark(self._overflows[name], capacities[name])

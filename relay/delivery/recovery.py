@@ -47,7 +47,8 @@ class Recovery:
         return Purpose(self._searches.take(), self._circuit.reason is not None)
 
     def search(self, search: Search, limit: int, token: UUID) -> Claim | None:
-        queue, started_at = self._queue, time.monotonic()
+        queue = self._queue
+        started_at = time.monotonic()
         try:
             hits = queue.find(search, limit)
             claim = queue.claim_hits(hits, token) if hits else None

@@ -80,7 +80,8 @@ class Settler:
         log.warning("claim given back", code="claim_given_back", sink=self._name, count=len(claim.messages))
 
     def _write_outcomes(self, result: Sent, settlement: Settlement, capacity: Callable[[], int]) -> bool:
-        claim, answered_at = result.claim, time.monotonic()
+        claim = result.claim
+        answered_at = time.monotonic()
         for name in settlement.destinations.keys() & result.overflow_names:
             settlement.destinations[name].is_overflow = True
         if not self.write(claim, lambda: self._claimer.settle(claim, settlement, capacity())):

@@ -30,7 +30,8 @@ class UploadEngine(CallEngine):
         return self._scheduler.space(self._feed) if self._may_claim() else 0
 
     def _start(self, active_claim: ActiveClaim, preset_outcomes: Mapping[int, Outcome]) -> None:
-        claim, sink = active_claim.claim, cast(Uploading, self._sender.sink)
+        claim = active_claim.claim
+        sink = cast(Uploading, self._sender.sink)
         large_ids = {
             message.id
             for index, message in enumerate(claim.messages)
@@ -58,7 +59,8 @@ class UploadEngine(CallEngine):
         for job in large_jobs:
             job.outcome = DELIVERED
             with suppress(Exception):  # The send tries again, and its error is handled like any other.
-                job.message, job.outcome = sink.plan_upload(job.message), None
+                job.message = sink.plan_upload(job.message)
+                job.outcome = None
         if large_jobs and first_job.next is not None:
             self._groups.expect(active_claim, [first_job])
 
@@ -75,7 +77,8 @@ class UploadEngine(CallEngine):
 
         A fence assumes that one token stands for one batch, and the claim's other messages go in other batches.
         """
-        ids, requested_at = {message.id for message in messages}, time.monotonic()
+        ids = {message.id for message in messages}
+        requested_at = time.monotonic()
         with self._claimer.removing({source: ids}):
             claim = regroup([(source.claim, ids)], self._sender.sink.new_token())
             claim.messages = messages

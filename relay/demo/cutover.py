@@ -101,7 +101,8 @@ def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Ca
 
     `count_handled` returns the number of jobs that native workers have run or the stream has received.
     """
-    jobs, state = 2 * JOBS, ""
+    jobs = 2 * JOBS
+    state = ""
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The narration replaces the ramp's log.
     stream.xgroup_create(SINK, "consumer", id="$")
 
@@ -152,7 +153,8 @@ def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Ca
 
 def _add_up(jobs: int, native: list[int], sent: list[int]) -> None:
     copies = Counter(native + sent)
-    twice, lost = copies.total() - len(copies), jobs - len(copies)
+    twice = copies.total() - len(copies)
+    lost = jobs - len(copies)
     print_table(TITLES, [[f"{number:,}" for number in (jobs, len(native), len(sent), twice, lost)]])
     if twice or lost:
         raise RelayError("it does not add up: a job of the table was lost, or ran twice")

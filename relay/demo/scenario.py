@@ -200,7 +200,8 @@ def _display(totals: Mapping[str, int]) -> Iterator[Callable[[Mapping[str, int]]
     columns = (TextColumn("{task.description:<15}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     bars = Progress(*columns)
     tasks = {name: bars.add_task(name, total=total) for name, total in totals.items()}
-    started_at, printed_at = time.monotonic(), -PRINT_INTERVAL_S
+    started_at = time.monotonic()
+    printed_at = -PRINT_INTERVAL_S
     printed: Mapping[str, int] = {}
 
     def draw(numbers: Mapping[str, int]) -> None:
@@ -213,7 +214,8 @@ def _display(totals: Mapping[str, int]) -> Iterator[Callable[[Mapping[str, int]]
         if numbers != printed and (seconds - printed_at >= PRINT_INTERVAL_S or numbers == totals):
             counts = (f"{name} {number:,}/{totals[name]:,}" for name, number in numbers.items())
             click.echo(f"{seconds:5.1f} s  {', '.join(counts)}")
-            printed, printed_at = numbers, seconds
+            printed = numbers
+            printed_at = seconds
 
     if sys.stdout.isatty():
         with bars:

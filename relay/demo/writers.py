@@ -72,7 +72,8 @@ def writing(url: str, transactions: Sequence[Transaction]) -> AbstractContextMan
 
     Yields and raises as `threads` does.
     """
-    unwritten_transactions, started_at = iter(transactions), time.monotonic() - transactions[0].at
+    unwritten_transactions = iter(transactions)
+    started_at = time.monotonic() - transactions[0].at
 
     def write(stopping: threading.Event) -> None:
         with psycopg.connect(url, autocommit=True) as connection:

@@ -83,7 +83,8 @@ class OutboxBackend(BaseTaskBackend):
         """Do nothing, because no result is stored. django-tasks 0.11 requires this method."""
 
     def check(self, **_: Any) -> list[checks.CheckMessage]:
-        setting, errors = f'TASKS["{self.alias}"]', []
+        setting = f'TASKS["{self.alias}"]'
+        errors = []
         if not apps.is_installed("relay.django"):
             errors.append(checks.Error(f'{setting} needs "relay.django" in INSTALLED_APPS.', id="relay.E001"))
         if unknown_keys := self.options.keys() - {"DATABASE"}:

@@ -53,7 +53,8 @@ def run(definition: Any, payload: Mapping[str, Any], earlier_attempts: int = 0) 
     task = definition.using(
         run_after=run_after, **{name: options[name] for name in ("backend", "queue_name", "priority")}
     )
-    base, now = _module(task, "base"), timezone.now()
+    base = _module(task, "base")
+    now = timezone.now()
     result = new_result(task, options["id"], payload["args"], payload["kwargs"], enqueued_at=enqueued_at)
     # Django counts attempts by this list. The workers of earlier attempts are not recorded.
     result.worker_ids.extend(["unknown"] * earlier_attempts + [f"{socket.gethostname()}:{os.getpid()}"])

@@ -158,11 +158,13 @@ def steps(
                 positions.append(HistoryPosition(batch, message))
                 if len(positions) == max_messages:
                     yield ReplayStep(positions, positions[-1])
-                    positions, size = [], batch_bytes
+                    positions = []
+                    size = batch_bytes
             end = HistoryPosition(batch + 1, 0)
             if size >= STEP_BYTES:
                 yield ReplayStep(positions, end)
-                positions, size = [], 0
+                positions = []
+                size = 0
         if batches:
             yield ReplayStep(positions, end)
         if len(batches) < BATCHES:

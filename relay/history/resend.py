@@ -49,7 +49,9 @@ def find_unfinished(
     refusal = (
         f'sink "{sink.name}" cannot tell which jobs have finished, but relay replay can send all of a period again'
     )
-    jobs, now, missing_ids = MovedJobs(database, adoption, sink.name, since), database_now(database), set[int]()
+    jobs = MovedJobs(database, adoption, sink.name, since)
+    now = database_now(database)
+    missing_ids = set[int]()
     if runs_jobs(sink):
         return Unfinished(unfinished_jobs(database, adoption, sink.name, now, with_dead=True), [])
     with closing(sink.sink_class(sink.config)) as broker:

@@ -151,7 +151,8 @@ class JobFunction(JobDefinition, Generic[P, R]):
         options = self._options.copy()
         if self.queue is not None:
             options["sink"] = self.queue
-        caller_headers, is_deduped = options.get("headers"), options.get("dedupe_key") is not None
+        caller_headers = options.get("headers")
+        is_deduped = options.get("dedupe_key") is not None
         if (converted_args or caller_headers or is_deduped) and isinstance(caller_headers, Mapping | None):
             headers = {DEDUPE_SCOPE: "kind"} if is_deduped else {}
             # A running job may forward its headers to a new job, but its `TYPED` header describes the old arguments.

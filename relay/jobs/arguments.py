@@ -24,7 +24,8 @@ def payload_of(job: JobDefinition, arguments: Mapping[str, Any]) -> tuple[dict[s
     Raises:
         InvalidMessage: an argument cannot be stored as JSON and restored unchanged. The error names the argument.
     """
-    payload, converted_args = dict(arguments), dict[str, Any]()
+    payload = dict(arguments)
+    converted_args = dict[str, Any]()
     for name, value in arguments.items():
         if job.typed or (job.typed is None and not _needs_no_conversion(value)):
             payload[name], is_converted = _encode(job, name, value)

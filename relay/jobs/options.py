@@ -42,7 +42,8 @@ def option_warnings(definition: JobDefinition, options: Mapping[str, Any]) -> It
     for name in ("run_at", "expires_at"):
         if isinstance(options.get(name), datetime):
             yield f"{name} is one point in time for all calls: pass a timedelta, or pass it with .using({name}=…)"
-    delay, lifetime = options.get("run_at"), options.get("expires_at")
+    delay = options.get("run_at")
+    lifetime = options.get("expires_at")
     if isinstance(delay, timedelta) and isinstance(lifetime, timedelta) and lifetime <= delay:
         yield "it expires before it is due, because expires_at counts from the enqueue, and not from run_at"
 

@@ -68,7 +68,8 @@ class Reaper(MaintenanceJob):
         if self.database.connections != self._connections and not self._has_paused:
             self._has_paused = True
             return Result(next_run_s=GRACE_S)
-        self._connections, self._has_paused = self.database.connections, False
+        self._connections = self.database.connections
+        self._has_paused = False
         return Result()
 
     def run(self) -> Result:

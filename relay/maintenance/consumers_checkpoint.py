@@ -23,7 +23,8 @@ class ConsumersCheckpoint:
     """
 
     def __init__(self, sink: Sink, consumers: Mapping[str, Consume]) -> None:
-        self._sink, self._consumers = sink, consumers
+        self._sink = sink
+        self._consumers = consumers
         self._connections = ExitStack()
         self._connections.enter_context(closing(sink))
         self._checks: dict[str | None, Callable[[], bool]] = {}
@@ -54,7 +55,8 @@ class ConsumersCheckpoint:
         )
 
     def _new_consumer_check(self, name: str) -> Callable[[], bool]:
-        sink, consume = self._sink, self._consumers[name]
+        sink = self._sink
+        consume = self._consumers[name]
         group = consume.group or name
         subscription = Subscription(group, consume.destinations, consume.kinds, False, UNUSED_LEASE_S)
         source = self._connections.enter_context(closing(cast(Consumable, sink).source(subscription, Owner())))

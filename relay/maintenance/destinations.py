@@ -82,7 +82,8 @@ class DestinationProbes(MaintenanceJob):
         self._any_parked = any(not destination.by_circuit for destination in rows)
 
     def _log_waiting(self) -> None:
-        served, timers = self._served(), {}
+        served = self._served()
+        timers = {}
         count_by_sink = Counter[str]()
         for destination in count_waiting(self.database, messages=MAX_COUNTED):
             count_by_sink[destination.sink] += 1

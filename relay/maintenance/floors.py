@@ -47,7 +47,8 @@ class Floors(MaintenanceJob):
         self._horizon = (0, -math.inf)
         """The last id, and the time in seconds since 1970."""
         self._commits = CommitHorizon(self._horizon)
-        self._full_scan_at, self._is_cheap = 0.0, False
+        self._full_scan_at = 0.0
+        self._is_cheap = False
 
     def connect(self) -> None:
         """Connect, and forget the floors if the connection is new: the database may have been restored meanwhile."""

@@ -55,7 +55,10 @@ class NextDue(MaintenanceJob):
 
     def run(self) -> Result:
         floor = self._floors()["due_from"]
-        start, self.seconds, self.may_be_due, self.due_from = self.due_from - LOOK_BACK_S, None, True, floor
+        start = self.due_from - LOOK_BACK_S
+        self.seconds = None
+        self.may_be_due = True
+        self.due_from = floor
         if (row := self._polled_row()) is not None:
             self._floor_search_timer.restart()
         else:

@@ -74,7 +74,8 @@ class Ticks(MaintenanceJob):
         rows = self.database.query(statement("admin/schedules/due"), {"schedules": MAX_SCHEDULES})
         written = 0
         for name, cron, timezone, tick_s, now_s, *rest in rows:
-            tick, now = datetime.fromtimestamp(tick_s, UTC), datetime.fromtimestamp(now_s, UTC)
+            tick = datetime.fromtimestamp(tick_s, UTC)
+            now = datetime.fromtimestamp(now_s, UTC)
             schedule = DueSchedule(name, cron, timezone, tick, now, *rest)
             if not schedule.has_route:
                 self._postpone(schedule, "no route matches its kind: add one, then: relay apply")
@@ -114,7 +115,8 @@ class Ticks(MaintenanceJob):
 
     def _set_back(self, name: str, cron: str, timezone: str, tick_s: float, last_s: float | None, now_s: float) -> None:
         """Let a schedule go on from now, after the database's clock has gone back by more than a few minutes."""
-        tick, now = datetime.fromtimestamp(tick_s, UTC), datetime.fromtimestamp(now_s, UTC)
+        tick = datetime.fromtimestamp(tick_s, UTC)
+        now = datetime.fromtimestamp(now_s, UTC)
         last_tick = None if last_s is None else datetime.fromtimestamp(last_s, UTC)
         try:
             next_tick = min(tick, position_after_step_back(Timetable(cron, timezone), last_tick, now))

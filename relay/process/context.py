@@ -71,7 +71,8 @@ class Context:
         """Return the heartbeat's connection. Behind a pooler, it falls back to a direct connection through
         `listen_url`.
         """
-        default_database, settings = self.guest_database("heartbeat"), self.settings.database
+        default_database = self.guest_database("heartbeat")
+        settings = self.settings.database
         is_pooled = settings.listen_url not in (None, settings.url)
         return (
             FallbackDatabase(default_database, self.database("direct heartbeat", listen=True))

@@ -11,7 +11,8 @@ from relay.process.supervisor import Supervisor
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
-INTERVAL_S, DRIFTING_INTERVAL_S = 30.0, 5.0
+INTERVAL_S = 30.0
+DRIFTING_INTERVAL_S = 5.0
 """Seconds between two comparisons. The shorter interval applies while there is a difference."""
 LOG_INTERVAL_S = 600.0
 
@@ -23,9 +24,11 @@ class DriftWatch(MaintenanceJob):
 
     def __init__(self, context: Context, supervisor: Supervisor) -> None:
         super().__init__(context.maintenance)
-        self._relay_name, self._supervisor = context.relay_name, supervisor
+        self._relay_name = context.relay_name
+        self._supervisor = supervisor
         self._compared_settings = supervisor.settings
-        self._timer, self._log_timer = Interval(INTERVAL_S), Interval(LOG_INTERVAL_S)
+        self._timer = Interval(INTERVAL_S)
+        self._log_timer = Interval(LOG_INTERVAL_S)
         self._last_drift_text = ""
         self.report: dict[str, Any] | None = None
         """The fields of the last `Drift`."""

@@ -48,7 +48,8 @@ POLL_FOR_S = 1.0
 """Seconds for which the listener polls after a `POLL_REQUEST`. Writers under load repeat the request five times a
 second.
 """
-POLL_INTERVAL_S, POLL_SHARE = 0.005, 0.1
+POLL_INTERVAL_S = 0.005
+POLL_SHARE = 0.1
 """The shortest pause between these polls in seconds, and the largest fraction of the time that they may take."""
 FLOOD_NOTIFICATIONS = 50_000
 """The number of notifications between two probes that counts as a flood. The writers' budget allows far fewer."""
@@ -286,7 +287,8 @@ class Listener:
         """
         log.warning("some session floods the channel with notifications; polling", code="notification_flood")
         self._database.close()
-        self._payloads, self._received_since_probe = set(), 0
+        self._payloads = set()
+        self._received_since_probe = 0
         deadline = time.monotonic() + FLOOD_PAUSE_S
         while time.monotonic() < deadline and not self._shutdown.wait(MAX_GAP_S):
             self._watches.wake(self._watches.named_by({"*"}))

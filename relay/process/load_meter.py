@@ -35,13 +35,15 @@ class LoadMeter(MaintenanceJob):
 
     def __init__(self, context: Context, supervisor: Supervisor) -> None:
         super().__init__(context.maintenance)
-        self._context, self._supervisor = context, supervisor
+        self._context = context
+        self._supervisor = supervisor
         self._readings: dict[str, deque[Reading]] = {}
         self.reports: dict[str, dict[str, Any] | None] = {}
         """The last result of `_report`, by sink name."""
 
     def run(self) -> Result:
-        workers_by_sink, cpu = self._supervisor.workers_by_sink(), {"cpu_s": time.process_time()}
+        workers_by_sink = self._supervisor.workers_by_sink()
+        cpu = {"cpu_s": time.process_time()}
         self._readings = {sink: self._readings.get(sink) or deque(maxlen=MAX_READINGS) for sink in workers_by_sink}
         for sink, workers in workers_by_sink.items():
             usages = [worker.engine.scheduler.usage() for worker in workers if isinstance(worker.engine, CallEngine)]
@@ -52,7 +54,9 @@ class LoadMeter(MaintenanceJob):
 
     def _report(self, sink: SinkState) -> dict[str, Any] | None:
         """Return the fields of the sink's `Load`; None if the relay has only just started, or has been idle."""
-        history, group, settings = list(self._readings.get(sink.name, ())), sink.group, sink.settings
+        history = list(self._readings.get(sink.name, ()))
+        group = sink.group
+        settings = sink.settings
         if len(history) < MIN_READINGS or group is None or settings is None:
             return None
         readings = history[-READINGS:]

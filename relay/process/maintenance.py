@@ -154,7 +154,8 @@ class Maintenance:
         Raises:
             RelayError: the database cannot be reached.
         """
-        results, round_started_at = [], time.monotonic()
+        results = []
+        round_started_at = time.monotonic()
         self._poll.answer = None
         for timed_job in self.jobs.values():
             started_at = time.monotonic()
@@ -186,7 +187,8 @@ class Maintenance:
     def _run_if_due(self, timed_job: TimedJob) -> Result:
         if self._shutdown.is_set() or not timed_job.timer.is_due():
             return Result()
-        job, started_at = timed_job.job, time.monotonic()
+        job = timed_job.job
+        started_at = time.monotonic()
         try:
             is_idle = self._poll.answer is not None and job.name in self._poll.answer.idle_jobs
             result = job.skip() if is_idle else job.run()

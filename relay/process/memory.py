@@ -43,7 +43,8 @@ def warn_of_small_container(settings: Settings, only: Collection[str], processes
     excesses += [adoption.message_bytes - adoption.batch_bytes for adoption in adoptions]
     reserve_bytes = max([overlap_bytes, *excesses])
     base_bytes = processes * (IDLE_BYTES + COPIES * batch_bytes)
-    needed_bytes, limit = base_bytes + COPIES * reserve_bytes, min(_memory_limits(root), default=None)
+    needed_bytes = base_bytes + COPIES * reserve_bytes
+    limit = min(_memory_limits(root), default=None)
     if limit is None or needed_bytes <= limit:
         return
     fitting_mib = (limit - base_bytes) // COPIES // 2**20
@@ -65,9 +66,11 @@ def _memory_limits(root: Path) -> Iterator[int]:
         return
     for _, controllers, name in groups:
         if not controllers:  # Version 2 has one tree for all controllers.
-            mount, file = root / "sys/fs/cgroup", "memory.max"
+            mount = root / "sys/fs/cgroup"
+            file = "memory.max"
         elif "memory" in controllers.split(","):
-            mount, file = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+            mount = root / "sys/fs/cgroup/memory"
+            file = "memory.limit_in_bytes"
         else:
             continue
         # Try the parent folders too. A container may see the host's path for its group, while the group itself is

@@ -119,7 +119,8 @@ class Parent:
 
     def forward_stop(self) -> None:
         """Pass on a stop signal: the first is a graceful stop, a later one an abort. Safe in a signal handler."""
-        signum, self._stopping = ABORT_SIGNAL if self._stopping else signal.SIGTERM, True
+        signum = ABORT_SIGNAL if self._stopping else signal.SIGTERM
+        self._stopping = True
         self.forward(signum)
 
     def forward(self, signum: int) -> None:
@@ -194,7 +195,8 @@ def forked(processes: int, settings: BaseSettings) -> Iterator[Parent | ParentLi
     Raises:
         RelayError: the system refuses another process.
     """
-    parent, parent_pid = Parent(), os.getpid()
+    parent = Parent()
+    parent_pid = os.getpid()
     if processes > 1:
         _import_sinks(settings)
         gc.freeze()  # A collection writes to every object that it scans, which would copy the shared pages.

@@ -163,7 +163,8 @@ class Registrar(MaintenanceJob):
         sinks_losing_leases = self._context.leases.sinks_losing_leases()
         sinks = {}
         for name, entry in self._sinks().items():
-            watch, shared = watches.get(name, WatchMode.POLLS), self._context.sinks.get(name)
+            watch = watches.get(name, WatchMode.POLLS)
+            shared = self._context.sinks.get(name)
             is_on_call = watch != WatchMode.POLLS and shared is not None and shared.settings.runs_jobs
             sinks[name] = entry._replace(
                 watch=watch,

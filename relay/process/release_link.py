@@ -11,7 +11,8 @@ from pathlib import Path
 
 from sinks.basics.start_folder import START_FOLDER
 
-MAX_LEVELS, MAX_ENTRIES = 3, 200
+MAX_LEVELS = 3
+MAX_ENTRIES = 200
 """The limits of the search for a link: the number of parent directories, and the number of entries per directory."""
 
 

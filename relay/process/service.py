@@ -220,7 +220,8 @@ class Service:
 
     def _registry(self) -> CollectorRegistry:
         """Return the metrics that `/metrics` serves: this process's, combined with those of its children."""
-        local_registry, children = self._context.metrics.registry, self._parent.children
+        local_registry = self._context.metrics.registry
+        children = self._parent.children
         if not children:
             return local_registry
         registry = CollectorRegistry(auto_describe=True)
@@ -288,7 +289,8 @@ class Service:
                 check=finding.kind.code,
                 reason=describe(finding),
             )
-        context, supervisor = self._context, self._supervisor
+        context = self._context
+        supervisor = self._supervisor
         if not self._parent_link:
             warn_of_small_container(context.settings, self._only, 1 + len(self._parent.children))
         if not (self._parent_link or self._drain or self._had_terminal):
@@ -304,7 +306,8 @@ class Service:
             stuck_after=context.settings.http.stuck_after,
         )
         self._start_thread("heartbeat", heartbeat.run)
-        drift, meter = DriftWatch(context, supervisor), LoadMeter(context, supervisor)
+        drift = DriftWatch(context, supervisor)
+        meter = LoadMeter(context, supervisor)
         registrar = Registrar(
             context,
             self._database,
@@ -365,7 +368,8 @@ class Service:
         database.close()
 
     def _finish(self) -> None:
-        began_at, cleanup_s = min(self._signalled_at, time.monotonic()), WATCHER.longest_cleanup_s
+        began_at = min(self._signalled_at, time.monotonic())
+        cleanup_s = WATCHER.longest_cleanup_s
         deadlines = StopPlan(*(began_at + seconds for seconds in self._plan_stop(cleanup_s)))
         claimed_count = self._claimed_messages()
         self._shutdown.stop()

@@ -132,7 +132,8 @@ class SinkState:
         if self.config_error or raw_config != self.raw_config:
             self.use(reload_sink(configuration, self.name))
             self.is_outdated = self.group is not None
-        self.configuration, self.raw_config = configuration.model_copy(update={"sources": sources}), raw_config
+        self.configuration = configuration.model_copy(update={"sources": sources})
+        self.raw_config = raw_config
 
     def fail(self, error: Exception) -> None:
         """Drop the settings, and set `config_error` to this error of the sink's class, with passwords masked."""
@@ -419,7 +420,8 @@ class Supervisor:
                 )
                 continue
             sink.is_outdated = sink.group is not None
-            sink.configuration, sink.raw_config = settings, raw_config
+            sink.configuration = settings
+            sink.raw_config = raw_config
             if name in settings.sinks:
                 sink.use(settings.sinks[name])
             else:

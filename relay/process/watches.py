@@ -18,7 +18,8 @@ from relay.process.worker import Worker
 
 BUSY_CLAIMS_PER_S = 100
 """The number of claims per second above which a sink is busy, because polling is then faster than notifications."""
-STEADY_CLAIMS_PER_S, STEADY_SHARE = 10, 0.5
+STEADY_CLAIMS_PER_S = 10
+STEADY_SHARE = 0.5
 """A sink with slower batches is also busy if it exceeds this many claims per second and works for this fraction of the
 time.
 """
@@ -36,14 +37,13 @@ class Activity:
         self._last_sample = (time.monotonic(), 0, 0.0)
 
     def is_busy(self, workers: Sequence[Worker]) -> bool:
-        now, worked_s = time.monotonic(), sum(worker.worked_s for worker in workers)
+        now = time.monotonic()
+        worked_s = sum(worker.worked_s for worker in workers)
         claims = sum(worker.engine.claimed for worker in workers)
         sampled_at, claims_before, worked_before_s = self._last_sample
         if now - sampled_at >= 1.0:
-            rate, share = (
-                (claims - claims_before) / (now - sampled_at),
-                (worked_s - worked_before_s) / (now - sampled_at),
-            )
+            rate = (claims - claims_before) / (now - sampled_at)
+            share = (worked_s - worked_before_s) / (now - sampled_at)
             self._is_busy = rate > BUSY_CLAIMS_PER_S or (rate > STEADY_CLAIMS_PER_S and share > STEADY_SHARE)
             self._last_sample = (now, claims, worked_s)
         return self._is_busy

@@ -21,7 +21,8 @@ class ImportTrial:
     """Opens and closes the sink in a thread, until that succeeds or `stop` is called."""
 
     def __init__(self, settings: SinkSettings, shutdown: Shutdown) -> None:
-        self.settings, self._shutdown = settings, shutdown.child()
+        self.settings = settings
+        self._shutdown = shutdown.child()
         self.could_open: bool | None = None
         """None until the first try has ended."""
         self.reason: str | None = None
@@ -36,8 +37,10 @@ class ImportTrial:
             try:
                 with closing(self.settings.new_sink()) as sink:
                     sink.open()
-                self.reason, self.could_open = None, True
+                self.reason = None
+                self.could_open = True
             except BaseException as error:  # noqa: BLE001 - an import may raise anything
-                self.reason, self.could_open = describe_error(error), False
+                self.reason = describe_error(error)
+                self.could_open = False
             if self.could_open or self._shutdown.wait(RETRY_S):
                 return

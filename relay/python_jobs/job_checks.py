@@ -90,7 +90,8 @@ class _JobChecker:
 
     def __init__(self, paths: JobPaths, with_project: bool) -> None:
         reader = SourceReader()
-        self._paths, self._local_sinks = paths, paths.local
+        self._paths = paths
+        self._local_sinks = paths.local
         self._sources = {name: reader.sink(sink.options) for name, sink in paths.local.items()}
         self._jobs = {job.function: job for source in self._sources.values() for job in source.jobs.values()}
         modules = {module for sink in paths.local.values() for module in sink.options.jobs}
@@ -112,7 +113,8 @@ class _JobChecker:
 
     def _functions(self, sink: str, kind: str) -> set[str]:
         """Return the function that a sink runs for a kind, or else the opaque modules that might define it."""
-        handlers, source = self._local_sinks[sink].options.handlers, self._sources[sink]
+        handlers = self._local_sinks[sink].options.handlers
+        source = self._sources[sink]
         if kind not in handlers and kind in source.jobs:
             return {source.jobs[kind].function}
         name = handlers.get(kind) or next((name for pattern, name in handlers.items() if matches(pattern, kind)), None)
@@ -174,7 +176,8 @@ class _JobChecker:
                 yield NOT_RUN.found(f'in sink "{sink}", the handler {min(functions)} replaces {job.function}')
 
     def _may_run(self, sink: str, job: SourceJob) -> bool:
-        options, source = self._local_sinks[sink].options, self._sources[sink]
+        options = self._local_sinks[sink].options
+        source = self._sources[sink]
         if job.function in options.handlers.values() or job.function in self._functions(sink, job.kind):
             return True
         return bool(source.opaque) and job.kind not in {*source.jobs, *options.handlers}
@@ -190,7 +193,8 @@ class _JobChecker:
         )
 
     def _check_options(self, job: SourceJob, sink: str, *, is_consumed: bool) -> Iterator[Finding]:
-        keys, name = self._local_sinks[sink].keys, job.function.partition(":")[2]
+        keys = self._local_sinks[sink].keys
+        name = job.function.partition(":")[2]
         options = {*job.declared, *(option for job_name, option in self._project.used_options if job_name == name)}
         if "key" in options and keys.order != "key" and "{key" not in (keys.fair_by or ""):
             yield KEY_UNORDERED.found(f'{job.function} has a key, but sink "{sink}" is not ordered')

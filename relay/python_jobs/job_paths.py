@@ -46,7 +46,8 @@ class JobPaths:
         sources = sources.copy()
         for section in ("sinks", "routes"):
             sources.resolve((section,), needed=False)
-        sinks, routes = sources.at("sinks"), sources.at("routes")
+        sinks = sources.at("sinks")
+        routes = sources.at("routes")
         self.tables: dict[str, dict[str, Any]] = {
             name: table for name, table in (sinks if isinstance(sinks, dict) else {}).items() if isinstance(table, dict)
         }
@@ -80,7 +81,8 @@ class JobPaths:
     def are_both_taken(self, path: Path, other_path: Path, kind: str) -> bool:
         """Return whether a single message can take both paths, and so arrives twice."""
         if path.route is None or other_path.route is None:
-            consume, other_consume = self.local[path.sink].options.consume, self.local[other_path.sink].options.consume
+            consume = self.local[path.sink].options.consume
+            other_consume = self.local[other_path.sink].options.consume
             if (
                 path.route
                 or other_path.route

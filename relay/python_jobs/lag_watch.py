@@ -43,7 +43,8 @@ class AgeEstimate:
     def update(self, measurement: Measurement, sent_at: float | None, now: float) -> tuple[float, int]:
         """Return the age in seconds, and the number of messages that the retention has deleted since the last call."""
         age_s = max(now - (self._shrank_at if sent_at is None else max(sent_at, self._empty_at)), 0.0)
-        removed_count, self._messages = max(self._messages - measurement.messages, 0), measurement.messages
+        removed_count = max(self._messages - measurement.messages, 0)
+        self._messages = measurement.messages
         expired_count = removed_count if age_s >= (measurement.retention_seconds or math.inf) else 0
         if not measurement.messages:
             self._empty_at = self._shrank_at = now
@@ -57,7 +58,9 @@ class LagWatch:
     """Measures the backlog in a background thread, until `stop` is called or the relay stops."""
 
     def __init__(self, sink: SinkSettings, observer: SourceObserver, shutdown: Shutdown) -> None:
-        self._sink, self._observer, self._shutdown = sink, observer, shutdown.child()
+        self._sink = sink
+        self._observer = observer
+        self._shutdown = shutdown.child()
         self._estimate = AgeEstimate(time.time())
         self._last_report: tuple[float, dict[str, Any] | None] = time.monotonic(), None
         # The thread is not joined and has no time limit, so an unresponsive broker affects neither a shutdown nor

@@ -53,7 +53,8 @@ def lag_problems(status: Status, lags: Mapping[str, SourceStats], *, max_age: fl
     for sink in status.sinks:
         if (stats := lags.get(sink.name)) is None:
             continue
-        name, broker = f'sink "{sink.name}"', f'the broker of sink "{stats.source}"'
+        name = f'sink "{sink.name}"'
+        broker = f'the broker of sink "{stats.source}"'
         if stats.lost:
             remedy = "relay docs operations/troubleshooting.md#relaysourcelostmessages"
             yield f"{name}, messages that {broker} has deleted before they ran: {stats.lost:,}: {remedy}"
@@ -82,7 +83,8 @@ def ask_concurrently(ask: Callable[[str], None], sinks: Iterable[str], timeout_s
 
 
 def _measure_lags(settings: BaseSettings, sinks: Collection[str]) -> dict[str, SourceStats]:
-    lags, loaded_sinks = {}, {}
+    lags = {}
+    loaded_sinks = {}
     for name in sinks:
         if (source := source_name(settings.sources, name)) is None:
             continue

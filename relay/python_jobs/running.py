@@ -92,7 +92,8 @@ class RunningJobs:
         """Replace the rows of `previous_numbers` with the jobs in `_numbers`, and return the numbers of the cancelled
         jobs. `sinks` lists the sink of each job.
         """
-        calls, now = list(self._numbers), time.monotonic()
+        calls = list(self._numbers)
+        now = time.monotonic()
         messages = [call.messages[0] for call in calls]
         jobs = {
             "numbers": list(self._numbers.values()),

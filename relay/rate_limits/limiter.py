@@ -90,7 +90,8 @@ class Limiter:
     def _slow_down(self) -> None:
         if self._throttled is None:
             return
-        sink, rate = self._settings.name, self._settings.rate
+        sink = self._settings.name
+        rate = self._settings.rate
         if self._settings.window and not self._throttled:
             self._database.run(statement("rate_limits/rate_limits/close_blind"), {"sink": sink})
         if rate is not None and rate > 1:
@@ -107,7 +108,8 @@ class Limiter:
         self._throttled = None
 
     def _window_allowance(self, state: LimitState, max_messages: int) -> Allowance:
-        window, poll_age_s = self._settings.window, state.answered_seconds
+        window = self._settings.window
+        poll_age_s = state.answered_seconds
         if not window:
             return Allowance(max_messages)
         if poll_age_s is None or poll_age_s > valid_for(self._settings):
@@ -132,7 +134,8 @@ class Limiter:
         return Allowance(0, "rate", state.rate_reason(rate), min(max(wait, 0.001), 1.0))
 
     def _record_wait(self, allowance: Allowance) -> None:
-        sink, now = self._settings.name, time.monotonic()
+        sink = self._settings.name
+        now = time.monotonic()
         if self._waiting is not None:
             self._metrics.limited.labels(sink, self._waiting[0]).inc(now - self._waiting[1])
             self._metrics.steps.add(sink, limited_s=now - self._waiting[1])

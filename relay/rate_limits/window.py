@@ -89,7 +89,8 @@ class WindowPoller:
         self._database.close()
 
     def _read(self, arrived: int) -> None:
-        sink, window = self._settings.name, self._settings.window
+        sink = self._settings.name
+        window = self._settings.window
         try:
             load = self._load()
         except Exception as error:  # noqa: BLE001 - a sink may raise anything

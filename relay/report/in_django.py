@@ -63,7 +63,8 @@ def classify(send: ObservedSend, alias: str) -> None:
     """Record a send, now or when its transaction ends. `alias` names the database of the outbox."""
     from django.db import connections
 
-    conn, callback = orm_thread(alias)[1] or connections[alias], running_callback.get()
+    conn = orm_thread(alias)[1] or connections[alias]
+    callback = running_callback.get()
     if callback and callback.is_recorded:
         return
     if callback and callback.follows_commit:

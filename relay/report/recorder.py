@@ -64,13 +64,15 @@ def _observe_eager_tasks() -> None:
 
 
 def _record_send(app: Any, name: str, options: Mapping[str, Any]) -> None:
-    stack, callback = call_stack(), in_django.running_callback.get()
+    stack = call_stack()
+    callback = in_django.running_callback.get()
     if is_sent_by_celery() or (not stack and callback and callback.is_from_celery):
         return
     later_steps = [step["task"] for step in reversed(options.get("chain") or ())]
     send = ObservedSend(" | ".join([name, *later_steps]), in_django.with_registration(stack))
     choice = options.get("outbox", getattr(app._tasks.get(name), "outbox", None))
-    bound, database = in_sqlalchemy.effective_binding(), app.conf.get("outbox_database")
+    bound = in_sqlalchemy.effective_binding()
+    database = app.conf.get("outbox_database")
     tasks = None if bound is None else transactions.tasks_of(bound)
     if choice is False or options.get("connection"):
         send.record("no_transaction", "opted_out")

@@ -56,7 +56,8 @@ def read(path: str, offset: int = 0) -> Iterator[Line]:
                 line = json.loads(raw)
                 is_valid = line["outcome"] in OUTCOMES and line["site"] and line["task"]
             except (ValueError, TypeError, KeyError):
-                line, is_valid = {}, False
+                line = {}
+                is_valid = False
             if is_valid:
                 yield line
             elif raw.endswith(b"\n") or not raw.startswith(b"{"):  # A process may be writing the last line.

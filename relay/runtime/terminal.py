@@ -102,7 +102,8 @@ def progress(label: str, total: int | None) -> Iterator[Callable[[int], None]]:
 @contextmanager
 def stopwatch(label: str) -> Iterator[None]:
     """Count the seconds of a long block on standard error, which must be a terminal. The line is erased at the end."""
-    ended, started = threading.Event(), time.monotonic()
+    ended = threading.Event()
+    started = time.monotonic()
 
     def count() -> None:
         line = ""

@@ -127,7 +127,9 @@ class HttpServer:
                 is_healthy, detail = checks[path]()
                 status = "200 OK" if is_healthy else "503 Service Unavailable"
             else:
-                status, is_healthy, detail = "404 Not Found", False, {"paths": [*checks, "/metrics"]}
+                status = "404 Not Found"
+                is_healthy = False
+                detail = {"paths": [*checks, "/metrics"]}
             start_response(status, [("Content-Type", "application/json"), ("Cache-Control", "no-store")])
             return [json.dumps({"ok": is_healthy, **detail}).encode() + b"\n"]
 

@@ -56,7 +56,8 @@ class Metrics:
     def __init__(self, traces: Traces | None = None) -> None:
         self.traces = traces or Traces()
         self.registry = CollectorRegistry()
-        counter, gauge = partial(Counter, registry=self.registry), partial(Gauge, registry=self.registry)
+        counter = partial(Counter, registry=self.registry)
+        gauge = partial(Gauge, registry=self.registry)
         sink = ["sink"]
         self.counters = SinkCounters()
         self.steps = StepTotals()
@@ -168,7 +169,8 @@ class Metrics:
         tried = sum(len(call.messages) for call in calls)
         self.steps.add(sink, tried=tried, failed=sum(call.failures for call in calls))
         for call in calls if type(self.traces) is not Traces else ():
-            seconds, ago = call.ended - call.started, time.monotonic() - call.ended
+            seconds = call.ended - call.started
+            ago = time.monotonic() - call.ended
             call.origin.context.copy().run(self.traces.step, "send", seconds, ago)
 
     def window(self, sink: str, values: Mapping[str, float | None]) -> None:

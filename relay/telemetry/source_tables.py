@@ -277,7 +277,8 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
     idle_seconds = [report["workers_idle_seconds"] for report in reports if "workers_idle_seconds" in report]
     counts["workers_idle_seconds"] = min(idle_seconds, default=None)
     is_paused = is_paused or best_report.get("share") == 0
-    problem, is_bridge = best_report.get("waits"), any(map(describes_bridge, reports))
+    problem = best_report.get("waits")
+    is_bridge = any(map(describes_bridge, reports))
     return SourceTable(
         name=name, adoption=adoption, is_bridge=is_bridge, sink=sink, is_paused=is_paused, problem=problem, **counts
     )

@@ -61,7 +61,8 @@ class Counters(NamedTuple):
     def from_row(cls, delivered: int, failed: int, latencies: Sequence[int]) -> Counters:
         """Return the counters that `to_row` stored. In a row of an earlier release, each latency is taken to be the
         lower bound of its bucket."""
-        buckets, pairs = latencies[:_BUCKETS], latencies[_BUCKETS:]
+        buckets = latencies[:_BUCKETS]
+        pairs = latencies[_BUCKETS:]
         rounded = zip(pairs[::2], pairs[1::2], strict=False) if pairs else zip((0, *_BOUNDS_US), buckets, strict=False)
         return cls(delivered, failed, buckets, rounded={us: messages for us, messages in rounded if messages})
 
@@ -84,11 +85,13 @@ def count_batch(began_us: list[int], acknowledged_us: int, failed: int) -> Count
 
 def _rounded(began_us: list[int], acknowledged_us: int) -> dict[int, int]:
     """Return `Counters.rounded` for the sorted start times `began_us`."""
-    counts, start = {}, 0
+    counts = {}
+    start = 0
     while start < len(began_us):
         latency = max(acknowledged_us - began_us[start], 0)
         dropped_bits = max(latency.bit_length() - SIGNIFICANT_BITS, 0)
         latency = latency >> dropped_bits << dropped_bits
         end = bisect_left(began_us, acknowledged_us - latency + 1, start) if latency else len(began_us)
-        counts[latency], start = end - start, end
+        counts[latency] = end - start
+        start = end
     return counts

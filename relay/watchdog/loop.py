@@ -26,9 +26,11 @@ def new_watchdog(base: BaseSettings, settings: WatchdogSettings) -> Watchdog:
     else:
         primary = connect(partial(base.sources.current, ("watchdog", "url"), settings.url), origin="watchdog.url")
     if settings.standbys is None:
-        urls, origin = base.standby_urls(), "database.standbys"
+        urls = base.standby_urls()
+        origin = "database.standbys"
     else:
-        urls, origin = base.sources.servers(("watchdog", "standbys"), settings.standbys), "watchdog.standbys"
+        urls = base.sources.servers(("watchdog", "standbys"), settings.standbys)
+        origin = "watchdog.standbys"
     return Watchdog(settings, primary, {name: connect(url, origin=origin) for name, url in urls.items()})
 
 
@@ -59,7 +61,8 @@ def watching(base: BaseSettings, settings: WatchdogSettings | None = None) -> It
     Raises:
         ConfigError: `[watchdog]` has problems.
     """
-    watchdog, stopping = new_watchdog(base, settings or load_watchdog(base.sources)), Shutdown()
+    watchdog = new_watchdog(base, settings or load_watchdog(base.sources))
+    stopping = Shutdown()
     thread = stopping.thread("watchdog", partial(run_watchdog, watchdog, stopping))
     thread.start()
     try:

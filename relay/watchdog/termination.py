@@ -62,7 +62,8 @@ def end_session(primary: Database, server: Database, offender: Overdue) -> bool:
             record(conn, 1)
         except (psycopg.errors.UniqueViolation, psycopg.errors.LockNotAvailable):
             raise AuditedAlready from None
-        sql, params = statement("watchdog/watchdog/end_session"), _termination_params(offender)
+        sql = statement("watchdog/watchdog/end_session")
+        params = _termination_params(offender)
         ended = (conn.execute(sql, params).fetchall() if server is primary else server.query(sql, params)) == [(True,)]
         if not ended:
             raise psycopg.Rollback
@@ -75,7 +76,8 @@ def _termination_params(offender: Overdue) -> dict[str, Any]:
     """Return the parameters of `watchdog/watchdog/end_session`: the values that the session must still have to be
     ended. A busy session changes its state all the time, so the state and the application name are None (not compared)
     unless the rule names them."""
-    session, rule = offender.session, offender.rule
+    session = offender.session
+    rule = offender.rule
     return {
         "pid": session.pid,
         "began": session.began,

@@ -84,7 +84,8 @@ def areschedule(
 
 
 def _call(function: str, dedupe_key: Any, sink: Any, kind: Any, run_at: Any = None) -> SqlCall:
-    key, sink_name = checks.dedupe_key_of(dedupe_key, "dedupe_key"), checks.sink_of(sink, "sink")
+    key = checks.dedupe_key_of(dedupe_key, "dedupe_key")
+    sink_name = checks.sink_of(sink, "sink")
     if key is None:
         raise InvalidMessage("dedupe_key: expected text, got None")
     if sink_name and "," in sink_name:
@@ -92,7 +93,8 @@ def _call(function: str, dedupe_key: Any, sink: Any, kind: Any, run_at: Any = No
     timestamp, delay = checks.time_of(run_at, "run_at")
     params = {"dedupe_key": key, "sink": sink_name, "run_at": timestamp, "delay": delay}
     if kind is not None:
-        function, params["kind"] = f"{function}_kind", checks.bounded_text(kind, 255, "kind")
+        function = f"{function}_kind"
+        params["kind"] = checks.bounded_text(kind, 255, "kind")
     return SqlCall(statement(f"write/write/{function}"), params, returns_rows=True)
 
 

@@ -63,7 +63,8 @@ def run(
     driver = cast(Driver, _driver(conn))
     if asynchronous and driver is _django:
         return _django_async(conn.alias, calls, bool(require_transaction))
-    is_async, needs_transaction = iscoroutinefunction(driver), require_transaction is None or require_transaction
+    is_async = iscoroutinefunction(driver)
+    needs_transaction = require_transaction is None or require_transaction
     if asynchronous is not None and asynchronous != is_async:
         expected_type = "an asynchronous connection" if asynchronous else "a connection that is not asynchronous"
         raise UsageError(f"expected {expected_type}, got {_type_name(conn)}")
@@ -335,10 +336,8 @@ def _sqlalchemy(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) ->
         # This bypasses SQLAlchemy's type processing: the driver gets the parameters unchanged.
         sql, params = _to_numbered_call(call) if is_numbered else (call.sql, call.params)
         if params and dialect.paramstyle == "format":  # SQLAlchemy 1.4 numbers the parameters for asyncpg itself.
-            sql, params = (
-                _PLACEHOLDER.sub("%s", call.sql),
-                tuple(call.params[name] for name in _PLACEHOLDER.findall(call.sql)),
-            )
+            sql = _PLACEHOLDER.sub("%s", call.sql)
+            params = tuple(call.params[name] for name in _PLACEHOLDER.findall(call.sql))
         # Without the list, SQLAlchemy 1.4 takes a tuple of arrays for many sets of parameters.
         result = conn.exec_driver_sql(
             sql, [params] if params else None, execution_options={"no_parameters": not params}

@@ -124,7 +124,8 @@ def _scan(text: str, keys: list[Any]) -> None:
             value, position = _DECODER.raw_decode(text, position)
             _check_recursively(value, keys)
             return skip("", position)
-        position, index = skip("", position + 1), 0
+        position = skip("", position + 1)
+        index = 0
         while not text.startswith(closing, position):
             position = skip(",", position) if index else position
             keys.append([index])
@@ -133,7 +134,8 @@ def _scan(text: str, keys: list[Any]) -> None:
                 keys[-1], position = _DECODER.raw_decode(text, position)
                 check_text(keys[-1], "")
                 position = skip(":", skip("", position))
-            position, index = scan_value(position), index + 1
+            position = scan_value(position)
+            index = index + 1
             keys.pop()
         return skip(closing, position)
 

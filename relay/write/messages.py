@@ -189,11 +189,17 @@ def row_of(message: Event | Job, path: str = "") -> NewRow:
     """
     headers = with_trace(message.headers) if isinstance(message, Job) else message.headers
     if isinstance(message, Job):
-        payload, body, message_id = json_text(message.args, f"{path}args"), None, None
+        payload = json_text(message.args, f"{path}args")
+        body = None
+        message_id = None
     elif isinstance(message.payload, (bytes, bytearray, memoryview)):
-        payload, body, message_id = None, bytes(message.payload), message.message_id
+        payload = None
+        body = bytes(message.payload)
+        message_id = message.message_id
     else:
-        payload, body, message_id = json_text(message.payload, f"{path}payload"), None, message.message_id
+        payload = json_text(message.payload, f"{path}payload")
+        body = None
+        message_id = message.message_id
     new_id = checks.new_job_id() if isinstance(message, Job) else None
     run_at, delay = checks.time_of(message.run_at, f"{path}run_at")
     expires_at, lifetime = checks.time_of(message.expires_at, f"{path}expires_at")
@@ -234,4 +240,5 @@ def batches(rows: Sequence[NewRow], size: int) -> Iterable[Sequence[NewRow]]:
         characters += len(row.payload or row.body or "") + len(row.headers or "") + len(row.key or "")
         if end - start == size or characters >= BATCH_CHARACTERS or end == len(rows):
             yield rows[start:end]
-            start, characters = end, 0
+            start = end
+            characters = 0

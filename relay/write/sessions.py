@@ -91,7 +91,8 @@ def _choose_bind(session: Any, *, atomic: bool) -> Any:
     Raises `UsageError` if neither exists, or if `atomic` is set and several connections with changes would commit
     separately.
     """
-    default, pending_conns = _default_bind(session), _pending_connections(session)
+    default = _default_bind(session)
+    pending_conns = _pending_connections(session)
     used_conns = _connections(session) | pending_conns
     if default is not None and all(conn.engine is default.engine for conn in used_conns):
         return default

@@ -17,7 +17,10 @@ NUMBER: Final = r"(?:[1-9][0-9]{0,2}(?:[,_][0-9]{3})+|[0-9]+)(?:\.[0-9]+)?|\.[0-
 """A regular expression for a number without a sign. A comma separates thousands: `1,500`, but never `1,5`."""
 
 _MAX_CHARACTERS: Final = 1_000
-_MINUTE, _HOUR, DAY, _YEAR = 60, 3_600, 86_400, 365 * 86_400
+_MINUTE = 60
+_HOUR = 3_600
+DAY = 86_400
+_YEAR = 365 * 86_400
 SECONDS_PER_UNIT: Final = {
     name: Decimal(seconds)
     for seconds, names in {
@@ -79,7 +82,9 @@ def _sum_terms(text: str) -> Decimal | None:
 
     Each unit must be smaller than the previous unit.
     """
-    seconds, previous_unit, offset = Decimal(0), Decimal("Infinity"), 0
+    seconds = Decimal(0)
+    previous_unit = Decimal("Infinity")
+    offset = 0
     while offset < len(text):
         if previous_unit >= DAY and (clock := _CLOCK.fullmatch(text, offset)):
             return seconds + Decimal(clock[1]) * _HOUR + Decimal(clock[2]) * _MINUTE + Decimal(clock[3])
@@ -87,7 +92,9 @@ def _sum_terms(text: str) -> Decimal | None:
         unit = SECONDS_PER_UNIT.get(term[2]) if term else None
         if term is None or unit is None or unit >= previous_unit:
             return None
-        seconds, previous_unit, offset = seconds + parse_number(term[1]) * unit, unit, term.end()
+        seconds = seconds + parse_number(term[1]) * unit
+        previous_unit = unit
+        offset = term.end()
     return seconds if text else None
 
 

@@ -82,12 +82,14 @@ class HttpClient:
             # After a timeout, a status that came early does not prove that the body has arrived.
             if exchange.status is None or isinstance(error, TimeoutError):
                 return failure_of_error(error, self._timeout)
-            status, retry_header = exchange.status, None
+            status = exchange.status
+            retry_header = None
         finally:
             exchange.end()
         if 200 <= status < 300:
             return None
-        dead_statuses, disables = self._options.dead_statuses, self._options.gone == "disable"
+        dead_statuses = self._options.dead_statuses
+        disables = self._options.gone == "disable"
         retry_after_s = retry_after(retry_header, time.time())
         return failure_of_status(status, retry_after_s, dead_statuses, path_varies=path_varies, disables=disables)
 

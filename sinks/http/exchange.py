@@ -98,7 +98,8 @@ class Tap(asyncio.Protocol):
     """An asyncio protocol between a connection's transport and aiohttp's own protocol, `inner`."""
 
     def __init__(self, transport: asyncio.Transport, exchange: Exchange) -> None:
-        self.transport, self.exchange = transport, exchange
+        self.transport = transport
+        self.exchange = exchange
         self.inner = cast(asyncio.Protocol, transport.get_protocol())
         self.opened_at = time.monotonic()
         transport.set_protocol(self)
@@ -135,7 +136,8 @@ class Pool(aiohttp.TCPConnector):
             connection = await super().connect(req, *args, **kwargs)
             if (transport := connection.transport) is None:
                 return connection
-            tap, now = transport.get_protocol(), time.monotonic()
+            tap = transport.get_protocol()
+            now = time.monotonic()
             if not isinstance(tap, Tap):
                 tap = Tap(transport, exchange)
             elif not tap.exchange.is_clean or now - tap.opened_at >= MAX_AGE_S or now < self._no_reuse_until:

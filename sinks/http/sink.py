@@ -96,7 +96,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         with self._lock:
             client = self._client
             if client is None or call.origin.context is not self._context:
-                client, self._context = self._open(), call.origin.context
+                client = self._open()
+                self._context = call.origin.context
             client.start(call, self._post)
 
     def longest_send(self, batch: Batch) -> float:
@@ -124,7 +125,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         return self._client
 
     async def _post(self, call: Call, client: HttpClient) -> Result:
-        message, receipts = call.messages[0], call.origin.receipts
+        message = call.messages[0]
+        receipts = call.origin.receipts
         try:
             name = call.destination or self.destination(message)
             if (target := self._targets.get(name)) is None:

@@ -95,7 +95,8 @@ class CommitRecord:
     @classmethod
     def of(cls, sent: Iterable[int], unsent: Iterable[int]) -> CommitRecord:
         """Return the record for a claim's sent and unsent `Message.id`s. It stores whichever set is smaller."""
-        sent, unsent = frozenset(sent), frozenset(unsent)
+        sent = frozenset(sent)
+        unsent = frozenset(unsent)
         return cls(sent) if len(sent) < len(unsent) else cls(unsent, only=False)
 
 
@@ -158,7 +159,8 @@ class TokenMaker:
             position.partition,
             position.tag,
         ) or old_position.offset > position.offset:
-            self.identity, self._count = _new_identity(), 0
+            self.identity = _new_identity()
+            self._count = 0
         elif old_position.offset // _BLOCK < position.offset // _BLOCK:
             self._count = 0
 
@@ -167,7 +169,8 @@ class TokenMaker:
         if self.position is None:
             return uuid4()
         if self._count == _COUNTS:
-            self.identity, self._count = _new_identity(), 0
+            self.identity = _new_identity()
+            self._count = 0
         partition, offset, tag = self.position
         block = min(offset // _BLOCK, _BLOCKS - 1)
         packed = ((2 * PARTITIONS + partition) * _BLOCKS + block) * _TAGS + (tag or 0)

@@ -197,7 +197,8 @@ class ClusterChecks:
         if not exists and not missing(topic):
             return
         brokers, settings = self._admin.brokers(self._deadline)
-        factor, min_isr = f"{prefix}.replication.factor", f"{prefix}.min.isr"
+        factor = f"{prefix}.replication.factor"
+        min_isr = f"{prefix}.min.isr"
         replicas = topic.replicas if exists else int(settings.get(factor, brokers))
         if not exists and replicas > brokers:
             yield INTERNAL_TOPIC.found(f'topic "{name}" needs {factor} = {replicas} brokers; running: {brokers}')

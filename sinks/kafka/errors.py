@@ -175,17 +175,16 @@ class LibraryLog:
         start with the facility, such as `FAIL`, and the client's name.
         """
         if level > logging.DEBUG and len(arguments) > 1:
-            facility, client = str(arguments[0]), str(arguments[1])
+            facility = str(arguments[0])
+            client = str(arguments[1])
             if facility == "FAIL":
                 self._failures[client.rpartition("#")[0]] = time.monotonic(), str(arguments[-1])
             suppressed_count = self._count_line((client.partition("#")[0], facility, level))
             if suppressed_count is None:
                 return
             if suppressed_count:
-                message, arguments = (
-                    f"{message} (%d more lines like this were left out)",
-                    (*arguments, suppressed_count),
-                )
+                message = f"{message} (%d more lines like this were left out)"
+                arguments = (*arguments, suppressed_count)
         log.log(level, message, *arguments)
 
     def last_failure(self, client_id: str) -> str:

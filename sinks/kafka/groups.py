@@ -50,7 +50,9 @@ class GroupReader:
     def __init__(
         self, admin: AdminClient, consumer: Callable[[str], AbstractContextManager[Consumer]], timeout: float
     ) -> None:
-        self._admin, self._consumer, self._timeout = admin, consumer, timeout
+        self._admin = admin
+        self._consumer = consumer
+        self._timeout = timeout
 
     def names(self) -> list[str]:
         """Return the names of all consumer groups that the user may describe. Share groups are not among them."""
@@ -66,7 +68,8 @@ class GroupReader:
         coordinator's connection fails during the description, and no other request names the members in both of Kafka's
         group protocols.
         """
-        names, groups = list(dict.fromkeys(group_names)) or self.names(), {}
+        names = list(dict.fromkeys(group_names)) or self.names()
+        groups = {}
         with ThreadPoolExecutor(MAX_CONCURRENT_GROUPS) as pool:
             commits = dict(zip(names, pool.map(lambda name: self._commits(name, partitions), names), strict=True))
         # Read the members after the commits. A member that is still present was then also present for those commits.

@@ -39,7 +39,10 @@ class GroupLag:
     def __init__(
         self, options: Mapping[str, Any], group: str, timeout: float, partitions: Callable[[Consumer], list[Partition]]
     ) -> None:
-        self._options, self._group, self._timeout, self._partitions = options, group, timeout, partitions
+        self._options = options
+        self._group = group
+        self._timeout = timeout
+        self._partitions = partitions
         self._clients = ExitStack()
         self._consumer: Any = None
         self._written_at: dict[tuple[Partition, int], float] = {}
@@ -89,7 +92,8 @@ class GroupLag:
         commits = self._consumer.committed([TopicPartition(*partition) for partition in partitions], self._timeout)
         offsets_of(commits)
         ends = self._offsets_at(partitions, OFFSET_END)
-        backlog, lost_count = {}, 0
+        backlog = {}
+        lost_count = 0
         for commit in commits:
             partition = commit.topic, commit.partition
             is_valid = 0 <= commit.offset <= ends[partition]
@@ -140,7 +144,8 @@ class GroupLag:
         brokers = list(self._consumer.list_topics(min(topics), self._timeout).brokers)[:1]
         resources = [ConfigResource(ResourceType.TOPIC, topic) for topic in topics]
         resources += [ConfigResource(ResourceType.BROKER, str(broker)) for broker in brokers]
-        topic_retentions, group_retention_s = [], DEFAULT_GROUP_RETENTION_S
+        topic_retentions = []
+        group_retention_s = DEFAULT_GROUP_RETENTION_S
         for future in admin.describe_configs(resources, request_timeout=READ_TIMEOUT_S).values():
             with suppress(KafkaException):
                 settings = {name: str(entry.value) for name, entry in future.result().items()}

@@ -73,8 +73,11 @@ class Membership:
         on_proof: Callable[[float], None],
         on_refusal: Callable[[TopicPartition, Any], None],
     ) -> None:
-        self._group, self._admin_options, self._lease_s = options["group.id"], admin_options, lease_s
-        self._on_proof, self._on_refusal = on_proof, on_refusal
+        self._group = options["group.id"]
+        self._admin_options = admin_options
+        self._lease_s = lease_s
+        self._on_proof = on_proof
+        self._on_refusal = on_refusal
         self.consumer: Any = Consumer({**options, "on_commit": self._on_commit}, logger=library_log)
         self.pending_commits = 0
         """The number of commits that Kafka has not answered yet."""

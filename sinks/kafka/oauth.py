@@ -35,7 +35,8 @@ class TokenCallback:
             raise SinkUnavailable(reason, unknown=False) from error
         match token:
             case tuple((str(), int() | float(), *_)):
-                self._last_fetch_succeeded, self.failure = True, None
+                self._last_fetch_succeeded = True
+                self.failure = None
                 return token
             case _:
                 expected = "a tuple of the token as text and its expiry in seconds since 1970"

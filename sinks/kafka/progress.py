@@ -62,7 +62,8 @@ class Progress:
         match = _NOTE.fullmatch(note or "")
         # Ignore a note that was written for another offset: a tool that resets the offset may keep the old note.
         if match and int(match[1]) == offset:
-            self.follows_crash, self.suspect_below = match[2] == "1", int(match[3])
+            self.follows_crash = match[2] == "1"
+            self.suspect_below = int(match[3])
             self._finished_ranges.extend(ranges := ended_ranges(offset, note))
             self.repeated_below = max((high for low, high in ranges if low == high), default=0)
 

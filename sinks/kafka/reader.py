@@ -97,7 +97,8 @@ class TopicReader:
             response = consumer.offsets_for_times(times, self._timeout) if times else []
         starts = {partition: offset for partition, offset in offsets_of(response).items() if offset >= 0}
         for record in self.between(starts, ends):
-            value, partition_id = record.value(), record.partition()
+            value = record.value()
+            partition_id = record.partition()
             message_id = dict(record.headers() or ()).get(header) or _structured_id(value)
             yield Stored(message_id, digest(value), partition_id, f"{partition_id}:{record.offset()}")
 
@@ -240,7 +241,8 @@ class LagReader(TopicReader):
     def _group_lag(self, group: str) -> int:
         if group not in self._consumers:
             self._consumers[group] = self._exit_stack.enter_context(self._consumer("read_uncommitted", group))
-        consumer, topic = self._consumers[group], self._config.options.topic.constant or ""
+        consumer = self._consumers[group]
+        topic = self._config.options.topic.constant or ""
         consumer.poll(0)  # Serve the client's events. With OAUTHBEARER this also renews the token.
         if not (partitions := _partitions(consumer, topic, self._timeout)):
             return 0
@@ -268,7 +270,8 @@ class LagReader(TopicReader):
         A consumer never commits past those, and they must not block a window for ever. To save reads, the result is
         False until two calls in a row have the same offsets. The range is then read once, and the result cached.
         """
-        measurement, is_empty = self._last_measurements.get(group), None
+        measurement = self._last_measurements.get(group)
+        is_empty = None
         if measurement is not None and measurement[:2] == (starts, ends):
             is_empty = next(self.between(starts, ends), None) is None if measurement[2] is None else measurement[2]
         self._last_measurements[group] = (starts, ends, is_empty)

@@ -38,7 +38,10 @@ class KafkaTracker(Tracker):
     """
 
     def __init__(self, reader: Callable[[], GroupReader], options: KafkaOptions, notes: dict[str, Any]) -> None:
-        self._reader, self._groups, self._topic, self._notes = reader, options.consumer_groups, options.topic, notes
+        self._reader = reader
+        self._groups = options.consumer_groups
+        self._topic = options.topic
+        self._notes = notes
 
     def begin(self) -> None:
         groups, ranges = self._snapshot
@@ -115,7 +118,8 @@ class KafkaTracker(Tracker):
 
     def _valid_commit(self, group: Group, partition: Partition) -> Commit | None:
         """Return the group's commit, unless it is outside the partition's range: a consumer would not start there."""
-        commit, (first_offset, end) = group.commits.get(partition), self._snapshot.ranges.get(partition, (0, -1))
+        commit = group.commits.get(partition)
+        first_offset, end = self._snapshot.ranges.get(partition, (0, -1))
         return commit if commit and first_offset <= commit.offset <= end else None
 
     def _reads(self, group: Group, partition: Partition) -> bool:
@@ -138,11 +142,9 @@ class KafkaTracker(Tracker):
             noted_keys = (key.rpartition(":") for key in note["partitions"])
             members = [digest(member.encode()) for member in group.members]
             for partition in partitions | ({(topic, int(number)) for topic, _, number in noted_keys} & ranges.keys()):
-                gaps, commit, (first_offset, end) = (
-                    self._gaps(name, partition),
-                    self._valid_commit(group, partition),
-                    ranges[partition],
-                )
+                gaps = self._gaps(name, partition)
+                commit = self._valid_commit(group, partition)
+                first_offset, end = ranges[partition]
                 is_assigned = partition in group.assigned
                 skip_reason = _skip_reason(
                     gaps, commit, first_offset, note["members"], members, is_assigned=is_assigned

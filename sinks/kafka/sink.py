@@ -283,7 +283,8 @@ class KafkaSink(
         # Use the database's clock: a wrong local clock must not make Kafka refuse a record, or delete it too early.
         time_ms = batch.claimed_us // 1000 if self.config.options.timestamp == "sent" else None
         records: list[KafkaRecord | Reject | Defer] = []
-        topic, envelope = self.config.options.topic, self._envelope
+        topic = self.config.options.topic
+        envelope = self._envelope
         for message in batch.messages:
             try:
                 record = self._record(message, topic, time_ms, envelope)

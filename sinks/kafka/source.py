@@ -49,12 +49,15 @@ class KafkaSource(Source):
     def __init__(
         self, config: SinkConfig[KafkaOptions], options: Mapping[str, Any], subscription: Subscription, owner: Owner
     ) -> None:
-        self._options, self._owner = options, owner
-        self._group, self._timeout = subscription.group, config.send_timeout
+        self._options = options
+        self._owner = owner
+        self._group = subscription.group
+        self._timeout = config.send_timeout
         self._topics = _topics_of(config, subscription)
         # A configured client.id stays as it is, because the broker's quotas may depend on it.
         self._shows_relay_id = subscription.ordered and options.get("client.id") == f"outbox-relay-{config.name}"
-        self._subscription, self._lease_s = subscription, lease_s_of(options, subscription.lease_s)
+        self._subscription = subscription
+        self._lease_s = lease_s_of(options, subscription.lease_s)
         self._coordinator_timeout_s = min(self._timeout, self._lease_s / PROOFS_PER_LEASE)
         """The longest wait for the group's coordinator. No lease is renewed meanwhile."""
         self._lag = GroupLag(options, self._group, self._timeout, self._partitions)
@@ -84,7 +87,8 @@ class KafkaSource(Source):
             self._commit_periodically(member)
             records = self._read(member, most, wait_s)
             if records:
-                self._error, self._is_denied = None, False
+                self._error = None
+                self._is_denied = False
             elif self._error is not None:
                 self._check_recovery(self._error)
         return records
@@ -203,7 +207,8 @@ class KafkaSource(Source):
         """Close the client without a further commit."""
         self._forget(list(self._progress))
         member, self._member, self._consumer = self._member, None, None
-        self._withheld, self._is_paused = None, False
+        self._withheld = None
+        self._is_paused = False
         if member is not None:
             member.leave(wait_s)
 
@@ -265,7 +270,8 @@ class KafkaSource(Source):
                 self._owner.wake.wait(wait_s)
                 return []
             consumer.pause(consumer.assignment())
-            self._is_paused, wait_s = True, 0.0
+            self._is_paused = True
+            wait_s = 0.0
         elif self._is_paused:
             consumer.resume(consumer.assignment())
             self._is_paused = False
@@ -293,7 +299,8 @@ class KafkaSource(Source):
 
     def _take_messages(self, limit: int) -> dict[Partition, list[Any]]:
         """Remove and return as many buffered messages as fit into one fetch, by number and by size."""
-        messages_by_partition, bytes_left = {}, self._subscription.fetch_bytes
+        messages_by_partition = {}
+        bytes_left = self._subscription.fetch_bytes
         for partition in list(self._buffers):
             if limit > 0 and bytes_left > 0:
                 messages = self._buffers.pop(partition)
@@ -310,11 +317,15 @@ class KafkaSource(Source):
 
     def _records_of(self, buffers: dict[Partition, list[Any]]) -> tuple[list[Record], bool]:
         """Return the records, and whether a commit must precede their run, as for a new partition or after a crash."""
-        records, needs_commit, foreign_kind = [], False, self._subscription.foreign_kind
+        records = []
+        needs_commit = False
+        foreign_kind = self._subscription.foreign_kind
         for partition, messages in buffers.items():
             progress = self._progress_at(partition, messages[0].offset())
             if progress.is_new or progress.next < (progress.end_after_crash or 0):
-                needs_commit, progress.is_new, progress.committed = True, False, None
+                needs_commit = True
+                progress.is_new = False
+                progress.committed = None
             for message in messages:
                 if progress.take(offset := message.offset()):
                     record = _record_of(message, foreign_kind, progress.lease, (progress, offset))

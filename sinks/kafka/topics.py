@@ -188,7 +188,8 @@ class TopicCache:
         Return True if the caller must replace its producers: `client` was denied a topic and would request it for
         ever, or a topic has got more partitions. Raises `SinkUnavailable` if no broker responds.
         """
-        topics, deadline = {record.topic for record in state.records if isinstance(record, KafkaRecord)}, state.deadline
+        topics = {record.topic for record in state.records if isinstance(record, KafkaRecord)}
+        deadline = state.deadline
         # Check new topics first, because a topic that was unavailable a moment ago probably still is.
         topics_to_check = sorted(topics - self._available, key=self._unavailable.__contains__)
         topics_to_check += self._due_for_recount(topics & self._available) if state.ordered else ()

@@ -103,7 +103,8 @@ class TransactionalSender:
         for position in state.outcomes.undecided() if state.batch.withdrawn else ():
             if state.messages[position].id in state.batch.withdrawn:
                 state.outcomes[position] = Reject("given up")
-        reason, stall_count = "no answer in time", 0
+        reason = "no answer in time"
+        stall_count = 0
         commit_in_doubt: CommitInDoubt | None = None
         while (wave := state.wave()).positions and not state.deadline.over and stall_count < MAX_STALLED_TRANSACTIONS:
             progress_before = state.progress()
@@ -136,7 +137,8 @@ class TransactionalSender:
         With `alone`, the producer gives each record its own record batch. Raises `ClaimRevoked` if another sender has
         revoked the claim, and `SinkUnavailable` if the claim log is unreadable or was replaced.
         """
-        token, deadline = state.batch.token, state.deadline
+        token = state.batch.token
+        deadline = state.deadline
         session = self._ensure_session(identity_of(token), alone=alone, deadline=deadline)
         if not self._history.knows(token) or time.monotonic() >= self._refresh_at:
             self._refresh_position(deadline)

@@ -152,7 +152,8 @@ class LargePayloadSink(Sink, Uploading, Examined):
         if not self.takes_calls:
             self._store(call.messages[0])
             return partial(call.end, [DELIVERED])  # The message is ready for its batch.
-        origin, threshold = call.origin, self._threshold
+        origin = call.origin
+        threshold = self._threshold
         prepared = self._prepare(Batch(uuid4(), call.messages, origin.claimed_us))
 
         def end(_: Call, results: Sequence[Result]) -> None:

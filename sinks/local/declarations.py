@@ -27,7 +27,8 @@ class Declarations:
 
     def rewrite(self, call: Call) -> Rewrite | None:
         """Return a `Rewrite` if the message must be updated with its job's options first, or None if it can run now."""
-        message, config = call.messages[0], self._config
+        message = call.messages[0]
+        config = self._config
         if (limits := self._limits.handler(message.kind)) is None or (job_options := limits.declared) is None:
             return None
         if job_options and config.options.consume is not None:
@@ -50,6 +51,7 @@ def _must_store_max_attempts(call: Call, max_attempts: int) -> bool:
     If so, the job's limit must be stored in the row, because the relay that recovers from a crash sees only the row. A
     message consumed from a broker has no row.
     """
-    message, origin = call.messages[0], call.origin
+    message = call.messages[0]
+    origin = call.origin
     limits_disagree = (message.attempts >= max_attempts) != (message.attempts >= origin.max_attempts)
     return limits_disagree and message.id > 0 and message.id not in origin.own_max_attempts

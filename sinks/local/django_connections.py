@@ -182,7 +182,8 @@ def _check_connections(*, may_close: bool = True) -> list[str]:
                 connection.close()
         # Have Django check the connection before its next use, even if CONN_HEALTH_CHECKS is off. Otherwise a
         # connection that was lost while idle would fail the next job, and cost that job an attempt.
-        connection.health_check_enabled, connection.health_check_done = True, False
+        connection.health_check_enabled = True
+        connection.health_check_done = False
     return in_transaction
 
 

@@ -61,7 +61,8 @@ class Execution(Running):
         Args:
             outcome: the new `stop_outcome`. With None, the job is not interrupted.
         """
-        self.stop_outcome, self.is_asked_to_stop = outcome, True
+        self.stop_outcome = outcome
+        self.is_asked_to_stop = True
         if outcome is None or not (by_force or not self.polls or self.must_stop):
             return
         with self._lock:
@@ -69,7 +70,8 @@ class Execution(Running):
                 self.task.get_loop().call_soon_threadsafe(self._cancel_task)
             self.must_stop = self.programs.is_ending = True
             if self._thread is not None and self._wake is not None and not self.is_interrupted:
-                existing_interrupter, base = self.interrupter, Execution.run.__code__
+                existing_interrupter = self.interrupter
+                base = Execution.run.__code__
                 self.interrupter = interrupter = existing_interrupter or Interrupter(
                     self._thread, base, self._next_interrupt, self.packages
                 )
@@ -120,7 +122,8 @@ class Execution(Running):
         PROGRAMS.set(self.programs)
         if is_traced := TRACEPARENT in self.message.headers:
             start_span(self.message)
-        result, self._wake = _NO_RESULT, wake
+        result = _NO_RESULT
+        self._wake = wake
         try:
             try:
                 self._set_running_in(this_thread(), None)
@@ -173,7 +176,8 @@ class Execution(Running):
                     raise Interrupted
                 if self.interrupter is not None:
                     self.interrupter.close()
-            self._thread, self.task = thread, task
+            self._thread = thread
+            self.task = task
 
     def _cancel_task(self) -> None:
         if self.task is not None and not self.is_interrupted:

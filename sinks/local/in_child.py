@@ -65,11 +65,14 @@ class InChild(Run):
             return child.run(work, partial(setattr, self, "_is_sent", work.failure is None))
         finally:
             with self._lock:
-                self._child, self._is_sent, self._is_abandoned = None, False, False
+                self._child = None
+                self._is_sent = False
+                self._is_abandoned = False
 
     def _handle_child_death(self, child: ChildProcess, message: Message, reason: str) -> RunResult:
         """Return the result of a job whose child has died. A new child calls the hooks and applies `reject_on`."""
-        options, stop_outcome = self._runner.options, self._stop_outcome
+        options = self._runner.options
+        stop_outcome = self._stop_outcome
         if isinstance(stop_outcome, base.Retry) and stop_outcome.counted:
             failure: JobFailure = with_stack(TimedOut(stop_outcome.reason), child.last_stack)
         elif stop_outcome is None:

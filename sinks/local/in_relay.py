@@ -46,7 +46,8 @@ class InRelay(Run):
         return execution
 
     def check(self, now: float, phase: Phase) -> None:
-        block, execution = shared_loop().watch.detect_block(now) if self._is_on_loop() else None, self._execution
+        block = shared_loop().watch.detect_block(now) if self._is_on_loop() else None
+        execution = self._execution
         is_culprit = block is not None and execution is not None and block.culprit is execution
         if block is not None and not is_culprit:
             # The time for which another job blocks the loop does not count towards this job's timeout.

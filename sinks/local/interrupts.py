@@ -48,7 +48,10 @@ class Interrupter:
         error: Callable[[], BaseException | None] | None = None,
         packages: Collection[str] = (),
     ) -> None:
-        self._thread, self.base, self._make_interrupt, self._packages = thread, base, error, packages
+        self._thread = thread
+        self.base = base
+        self._make_interrupt = error
+        self._packages = packages
         self.queries = Canceller()
         self.may_have_committed = False
         """True if the thread was in a commit at the stop, or has left a `with` block since, without an exception."""
@@ -73,7 +76,8 @@ class Interrupter:
         with self._lock:
             if self._is_closed or not (stack := self.stack()):
                 return False
-            now, in_cleanup = time.monotonic(), is_cleaning_up(stack)
+            now = time.monotonic()
+            in_cleanup = is_cleaning_up(stack)
             self._is_overdue |= is_overdue
             if is_first := not self._first_seen:
                 if is_cleaning_up(list(filter(is_relay_frame, stack))):  # The handler may have ended in time.
@@ -83,7 +87,8 @@ class Interrupter:
                 for frame in stack:
                     self.traceback = TracebackType(self.traceback, frame, frame.f_lasti, frame.f_lineno or 0)
             self._first_seen = {frame: self._first_seen.get(frame, now) for frame in stack}
-            may_interrupt, query = self._may_interrupt(in_cleanup=in_cleanup), query_of(stack)
+            may_interrupt = self._may_interrupt(in_cleanup=in_cleanup)
+            query = query_of(stack)
             if self._make_interrupt is not None or query is not None:
                 self._thread.watch([frame for frame in stack if not is_relay_frame(frame)], self._step)
             if is_first:  # The thread has run unwatched since its stack was read, and may have begun to commit.
@@ -125,7 +130,8 @@ class Interrupter:
     def _may_interrupt(self, *, in_cleanup: bool) -> bool:
         """Return whether to interrupt now. Cleanup that began after the stop gets its full time."""
         if not in_cleanup:
-            self._cleanup_since, self._began_in_cleanup = math.inf, False
+            self._cleanup_since = math.inf
+            self._began_in_cleanup = False
             return True
         self._cleanup_since = min(self._cleanup_since, now := time.monotonic())
         return (self._began_in_cleanup or self._is_overdue) and now >= self._cleanup_since + PATIENCE_S

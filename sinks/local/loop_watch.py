@@ -53,7 +53,8 @@ class LoopWatch:
         """Return the current block, as of the watcher's check at `now`."""
         if now == self._checked_at:
             return self.block
-        task, lost_s = asyncio.current_task(self._event_loop.loop), now - WATCHER.previous_check
+        task = asyncio.current_task(self._event_loop.loop)
+        lost_s = now - WATCHER.previous_check
         is_stalled = not self._has_heartbeat and task is self._task and self._checked_at == WATCHER.previous_check
         # A call that keeps the GIL blocks the watcher too.
         if not (is_stalled or lost_s > LOG_AFTER_S):
@@ -62,7 +63,8 @@ class LoopWatch:
             self.block = self.block._replace(lost_s=lost_s)
         else:  # Add one tick, because the block's end will fall between two checks.
             self.block = Block(now - lost_s, lost_s + TICK_S, task, _job_of(task))
-        self._checked_at, self._task = now, task
+        self._checked_at = now
+        self._task = task
         if self.block is not None and now - self.block.since >= LOG_AFTER_S and (is_stalled or task is not None):
             self._log(self.block, now)
         if self._has_heartbeat:
@@ -71,7 +73,8 @@ class LoopWatch:
         return self.block
 
     def _heartbeat(self) -> None:
-        self.thread, self._has_heartbeat = this_thread(), True
+        self.thread = this_thread()
+        self._has_heartbeat = True
 
     def _log(self, block: Block, now: float) -> None:
         stack = stacks(self._event_loop.ident).get(self._event_loop.ident, [])

@@ -119,7 +119,8 @@ class ChildProcess:
         if self._child is not None and self._child.process.poll() is not None:
             self._discard(self._child)
         if self._child is None:
-            self._child, self._job_count = self._start(), 0
+            self._child = self._start()
+            self._job_count = 0
         return self._child
 
     def run(self, work: Work, on_sent: Callable[[], None]) -> RunResult:

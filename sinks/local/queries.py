@@ -166,7 +166,8 @@ def _psycopg2_connections(stack: Sequence[FrameType]) -> list[Any] | None:
     """
     if not stack or "psycopg2" not in sys.modules or _PSYCOPG2_CALLS.isdisjoint(stack[0].f_code.co_names):
         return None
-    frame, names = stack[0], set(_names_in_call(stack[0]))
+    frame = stack[0]
+    names = set(_names_in_call(stack[0]))
     if _PSYCOPG2_CALLS.isdisjoint(names):
         return None
     variables = frame.f_locals
@@ -201,7 +202,8 @@ def _cancel_through_libpq(connection: Any) -> None:
     psycopg2's `cancel` holds the GIL, so an unresponsive server would freeze the whole process.
     """
     libpq = ctypes.CDLL(sys.modules["psycopg2._psycopg"].__file__)
-    pointer, error_buffer = ctypes.c_void_p, ctypes.create_string_buffer(256)
+    pointer = ctypes.c_void_p
+    error_buffer = ctypes.create_string_buffer(256)
     request = pointer(ctypes.PYFUNCTYPE(pointer, pointer)(("PQgetCancel", libpq))(connection.pgconn_ptr))
     try:
         if not libpq.PQcancel(request, error_buffer, len(error_buffer)):

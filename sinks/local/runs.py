@@ -124,13 +124,15 @@ class Run(Watched):
         self._deadline = self._started_at + self._timeout_s()
 
     def _message(self) -> Message:
-        row, origin = self.call.messages[0], self.call.origin
+        row = self.call.messages[0]
+        origin = self.call.origin
         max_attempts = origin.own_max_attempts.get(row.id) or self._limits.max_attempts or origin.max_attempts
         return Message(row, row.attempts >= max_attempts)
 
     def end(self, result: RunResult) -> None:
         """Log the run's result, and report its outcome even if logging fails. Only the first outcome counts."""
-        outcome, runner = result.outcome, self._runner
+        outcome = result.outcome
+        runner = self._runner
         if WATCHER.runs.get(self._identity) is self:
             del WATCHER.runs[self._identity]
         try:

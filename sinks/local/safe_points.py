@@ -45,7 +45,8 @@ def safe_points_of(code: CodeType) -> SafePoints:
         {instr.offset: end for instr, end in zip(instructions, ends, strict=True)},
     )
     calls = frozenset(instr.offset for instr in instructions if instr.opname in _CALLS)
-    loops, clauses = frozenset(flow.loops()), frozenset(flow.clauses())
+    loops = frozenset(flow.loops())
+    clauses = frozenset(flow.clauses())
     # Include the inline cache entries after each instruction, because a calling frame may point into them.
     cleanup = frozenset(
         offset
@@ -76,7 +77,8 @@ class _ControlFlow(NamedTuple):
 
     def reachable_from(self, starts: Collection[int], until: str = "") -> set[int]:
         """Return the offsets reachable from `starts` without an exception, stopping at the opcode named `until`."""
-        seen, pending = set(), list(starts)
+        seen = set()
+        pending = list(starts)
         while pending:
             if (offset := pending.pop()) in seen or offset not in self.by_offset:
                 continue
@@ -113,7 +115,8 @@ class _ControlFlow(NamedTuple):
     def clauses(self) -> Iterator[int]:
         """Yield the first test of each `try` that has no clause which would catch an interrupt."""
         for start in self.by_offset.values():
-            offset, tests = self.next_offset[start.offset], []
+            offset = self.next_offset[start.offset]
+            tests = []
             while start.opname == "PUSH_EXC_INFO" and (test := self._test_of_clause(offset)) is not None:
                 tests.append(test)
                 while self.by_offset[test].opcode not in dis.hasjrel:
@@ -136,7 +139,8 @@ class _ControlFlow(NamedTuple):
 
 def _with_exit_offsets(instructions: list[dis.Instruction]) -> Iterator[int]:
     """Yield the offsets that call `__exit__(None, None, None)`, or that call and await `__aexit__`."""
-    none_count, is_exit = 0, False
+    none_count = 0
+    is_exit = False
     for instr in instructions:
         is_none = instr.opname.startswith("LOAD_") and instr.argrepr == "None"  # The name depends on Python's version.
         if instr.opname in ("PRECALL", "CALL"):

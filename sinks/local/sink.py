@@ -120,7 +120,8 @@ class LocalSink(ScheduledSink[LocalOptions], Examined, ChecksMessages):
         if (rewrite := self._declarations.rewrite(call)) is not None:
             call.end([rewrite])
             return
-        kind, identity = call.messages[0].kind, self._identity(call)
+        kind = call.messages[0].kind
+        identity = self._identity(call)
         if self._options.executor == "process":
             run: Run = InChild(call, self._runner, identity, self._child)
         elif self._handlers is None:

@@ -168,7 +168,8 @@ class _ModuleParser:
     """Finds the imports and the jobs in one module's syntax tree."""
 
     def __init__(self, name: str, package: str) -> None:
-        self._name, self._package = name, package
+        self._name = name
+        self._package = package
         self._module = _Module()
         self._origins: dict[str, str] = {}
         """The fully qualified name of each imported name."""
@@ -231,7 +232,8 @@ class _ModuleParser:
         kind = declared.pop("kind", None) or function.name
         if not isinstance(kind, str) or any(keyword.arg is None for keyword in keywords):
             return None
-        arguments, is_wrapped = function.args, len(function.decorator_list) > 1
+        arguments = function.args
+        is_wrapped = len(function.decorator_list) > 1
         required = arguments.args[: len(arguments.args) - len(arguments.defaults)]
         required += [
             parameter

@@ -37,7 +37,9 @@ class _Tracers:
         from opentelemetry import context, trace
         from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-        self._context, self._trace, self._propagator = context, trace, TraceContextTextMapPropagator()
+        self._context = context
+        self._trace = trace
+        self._propagator = TraceContextTextMapPropagator()
         self._application_tracer = self._relay_tracer = trace.get_tracer(trace_export.NAME)
         with suppress(ImportError, ValueError):  # The relay has logged the reason at its start.
             if not self._application_has_provider() and (provider := trace_export.new_provider(os.environ)) is not None:

@@ -149,11 +149,13 @@ def _format_frames(frames: list[_Frame], max_frames: int) -> str:
         range(len(frames)),
         key=lambda index: (index < last and frames[index] not in app_frames, min(index, last - index)),
     )
-    lines, next_index = [], 0
+    lines = []
+    next_index = 0
     for index in sorted(ranked_indexes[:max_frames]):
         if index > next_index:
             lines.append(f"  [Frames left out: {index - next_index}]\n")
-        frame, next_index = frames[index], index + 1
+        frame = frames[index]
+        next_index = index + 1
         lines.append(f'  File "{_escaped(frame.file)}", line {frame.line}, in {_escaped(frame.function)}\n')
         # Quote only real source files, because generated code, such as a template's, may contain payload data.
         is_source = frame.file.endswith(".py") and os.path.isfile(frame.file)

@@ -30,7 +30,8 @@ class _Watchable:
     """A thread that others can watch. Get it with `this_thread`."""
 
     def __init__(self) -> None:
-        self.ident, self.native_id = threading.get_ident(), threading.get_native_id()
+        self.ident = threading.get_ident()
+        self.native_id = threading.get_native_id()
         self.step: Step | None = None
         self.codes: dict[int, CodeType] = {}
         """The watched code objects by `id`, because hashing a code object is slow."""
@@ -51,7 +52,8 @@ class _Watchable:
         """End the calls of `step`, unless another function has replaced it."""
         with _lock:
             if self.step == step:
-                self.step, self.codes = None, {}
+                self.step = None
+                self.codes = {}
                 self._end()
 
     def _begin(self, frames: Collection[FrameType]) -> None:
@@ -111,7 +113,8 @@ if sys.version_info >= (3, 12):
         needed_code: dict[int, tuple[CodeType, frozenset[int]]] = {}
         for code, offsets in (pair for thread in _watched_threads for pair in thread.offsets()):
             needed_code[id(code)] = code, needed_code.get(id(code), (code, frozenset[int]()))[1].union(offsets)
-        tool, previous_code = _tool_id(), _monitored_code.copy()
+        tool = _tool_id()
+        previous_code = _monitored_code.copy()
         _monitored_code.update(needed_code)
         for code_id in needed_code.keys() - previous_code.keys():
             sys.monitoring.set_local_events(tool, needed_code[code_id][0], sys.monitoring.events.INSTRUCTION)
@@ -161,7 +164,8 @@ else:
 
         def _begin(self, frames: Collection[FrameType]) -> None:
             for frame in frames:
-                frame.f_trace, frame.f_trace_opcodes = self.trace, True
+                frame.f_trace = self.trace
+                frame.f_trace_opcodes = True
             _set_trace(self._state, _start_tracing, None)
 
         def trace(self, frame: FrameType, event: str, argument: object) -> Any:
@@ -172,7 +176,8 @@ else:
                 return None
             if id(frame.f_code) not in self.codes:
                 return None
-            frame.f_trace_opcodes, frame.f_trace_lines = True, False
+            frame.f_trace_opcodes = True
+            frame.f_trace_lines = False
             if event == "opcode" and frame.f_lasti in safe_points_of(frame.f_code).steps:
                 step(frame, frame.f_lasti)
             return self.trace

@@ -87,7 +87,8 @@ async def examine(connection: NatsConnection, pattern: str, backlog: Backlog) ->
     """Return the findings about the backlog's subjects, or about all subjects of `pattern` if there is no backlog."""
     findings = await _examine_permissions(connection, backlog)
     if backlog.largest > connection.max_payload:
-        limit, largest = about_size(connection.max_payload), about_size(backlog.largest)
+        limit = about_size(connection.max_payload)
+        largest = about_size(backlog.largest)
         findings.append(SIZE.found(f"the server's max_payload is {limit}; a waiting message has {largest}"))
     if not backlog.destinations and pattern == ">":
         return [*findings, NOT_CHECKED.found("streams: subjects depend on the messages, and none is waiting")]
@@ -122,10 +123,12 @@ async def _missing_stream_finding(connection: NatsConnection, subject: str) -> F
 
 
 def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> Iterator[Finding]:
-    config, state = info["config"], info["state"]
+    config = info["config"]
+    state = info["state"]
     stream = f'stream "{config["name"]}"'
     command = shlex.join(["nats", "stream", "info", config["name"]])
-    window, min_window = config.get("duplicate_window", 0) / 1e9, LEASES_IN_WINDOW * backlog.lease
+    window = config.get("duplicate_window", 0) / 1e9
+    min_window = LEASES_IN_WINDOW * backlog.lease
     if window < min_window:
         what = (
             f"{stream} has a duplicate window of {about_duration(window)}; the lease is {about_duration(backlog.lease)}"

@@ -68,7 +68,9 @@ def read_acknowledgement(reply: Msg, subject: str) -> tuple[Outcome, str | None]
     if reply.headers and (status := reply.headers.get("Status")):
         return Defer(NO_STREAM if status == NO_RESPONDERS else f"NATS answered with status {status}", subject), None
     content = read_json(reply)
-    error, stream, sequence = content.get("error"), content.get("stream"), content.get("seq")
+    error = content.get("error")
+    stream = content.get("stream")
+    sequence = content.get("seq")
     if isinstance(error, dict) and isinstance(error.get("err_code"), int):
         return _outcome_of_error(error["err_code"], str(error.get("description")), subject), None
     if error is None and isinstance(stream, str) and isinstance(sequence, int):

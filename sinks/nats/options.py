@@ -88,7 +88,8 @@ def _read_credentials(path: str) -> dict[str, Any]:
         text = Path(path).read_text(encoding="utf-8-sig", errors="replace")
     except OSError as error:
         raise BadOption("credentials_file", f"{expected} ({error.strerror})") from None
-    jwt, seed = _JWT.search(text), _SEED.search(text)
+    jwt = _JWT.search(text)
+    seed = _SEED.search(text)
     if seed is None:
         raise BadOption("credentials_file", expected)
     if jwt is None:

@@ -32,13 +32,16 @@ class NatsTracker(Tracker):
     """
 
     def __init__(self, call: Callable[..., Any], pattern: str, notes: dict[str, Any]) -> None:
-        self._call, self._pattern, self._notes = call, pattern, notes
+        self._call = call
+        self._pattern = pattern
+        self._notes = notes
         # Cache the consumers by stream, because each job may have a different subject in the same stream.
         self._consumers = cache(self._update_gaps)
         self._is_first_check = False
 
     def begin(self) -> None:
-        self._notes["streams"], self._is_first_check = {}, True
+        self._notes["streams"] = {}
+        self._is_first_check = True
         streams = self._request(partial(streams_of, subject=self._pattern))
         if not [consumer for stream in streams for consumer in self._consumers(stream)]:
             raise SinkUnavailable(
@@ -76,11 +79,13 @@ class NatsTracker(Tracker):
         ]
         if "streams" not in self._notes:
             return [(consumer, Gaps({})) for consumer in consumers]
-        previous_notes, consumer_gaps = self._notes["streams"].get(stream, {}), []
+        previous_notes = self._notes["streams"].get(stream, {})
+        consumer_gaps = []
         notes: dict[str, Any] = {}
         self._notes["streams"][stream] = notes
         for consumer in consumers:
-            name, delivered = f"{consumer['name']} {consumer['created']}", consumer["delivered"]
+            name = f"{consumer['name']} {consumer['created']}"
+            delivered = consumer["delivered"]
             gaps = Gaps(notes.setdefault(name, previous_notes.get(name, {})))
             is_late = name not in previous_notes and consumer["config"]["deliver_policy"] != "all"
             is_idle = delivered["consumer_seq"] == gaps.note.get("deliveries", 0)

@@ -161,7 +161,8 @@ class RabbitConnection(Connection[Publication]):
         if self._publisher is None or not self._publisher.channel.pika.is_open:
             self._publisher = _Publisher(await self._new_channel(), drop_unroutable=self._drop_unroutable)
             await self._publisher.start()
-        publisher, channel = self._publisher, self._publisher.channel
+        publisher = self._publisher
+        channel = self._publisher.channel
         transfer.publishing(part)
         try:
             async for chunk in in_slices(part):
@@ -307,7 +308,8 @@ def _identity(address: Publication | Basic.Return, properties: pika.BasicPropert
 
 
 def _parameters(config: SinkConfig[RabbitMqOptions], address: Address) -> pika.ConnectionParameters:
-    options, location = config.options, config.options.location
+    options = config.options
+    location = config.options.location
     parameters = pika.ConnectionParameters(
         host=address.host,
         port=address.port,

@@ -107,7 +107,8 @@ class PublicationMaker:
                 headers, task_properties, body = client_task(
                     task, client, self._options.json_types, self._options.content_types
                 )
-                headers, (text_fields, fixed_fields) = _amqp_headers(headers), _amqp_properties(task_properties)
+                headers = _amqp_headers(headers)
+                text_fields, fixed_fields = _amqp_properties(task_properties)
                 text_fields |= {"content_type": client.content_type, "content_encoding": client.content_encoding}
             if text_fields.get("reply_to") == DIRECT_REPLY:
                 raise Unsendable(f'header "celery.reply_to": expected a queue, not {DIRECT_REPLY}')
@@ -144,7 +145,8 @@ class PublicationMaker:
             if not is_exchange_for_messages(exchange):
                 raise self._exchange_template.refusal(exchange, EXPECTED_EXCHANGE)
             return f"{key}{VIA}{exchange}", exchange, key
-        exchange, key = client.exchange, client.routing_key
+        exchange = client.exchange
+        key = client.routing_key
         # A task may choose its exchange only if the sink has the default routing, which already lets a writer reach
         # every queue.
         if (

@@ -148,7 +148,9 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
     def _count_unacked(self, queues: Collection[str]) -> int:
         """Return the number of tasks of `queues` that workers hold unacknowledged, except those with a later `eta`."""
         key = self.config.options.prefix + "unacked"
-        total, cursor, sample = self._read("HLEN", key), b"0", dict[bytes, bytes]()
+        total = self._read("HLEN", key)
+        cursor = b"0"
+        sample = dict[bytes, bytes]()
         while total and len(sample) < SAMPLE_JOBS:
             cursor, page = self._read("HSCAN", key, cursor, "COUNT", SAMPLE_JOBS)
             sample |= pairs(page)
@@ -172,7 +174,8 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
         )
 
         def push(message: Message) -> Push:
-            queue, client = self._queue_of(message), client_header(message)
+            queue = self._queue_of(message)
+            client = client_header(message)
             key = self._key(queue, client)
             task = text_of(wrap(named(message, options), client, queue), client)
             check_size(task, self.fence.largest_argument)

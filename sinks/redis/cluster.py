@@ -53,7 +53,9 @@ def maps_to_one_slot(key_of: Callable[[Message], str], *, per_key: bool) -> bool
     """
     slots = set()
     for number in range(1, 5):
-        kind, key, headers = f"{{{number}}}", "key" if per_key else f"key-{number}", _AnyHeaders(str(number))
+        kind = f"{{{number}}}"
+        key = "key" if per_key else f"key-{number}"
+        headers = _AnyHeaders(str(number))
         probe = Message(number, kind, key, b"", None, headers, UUID(int=number), attempts=1, created_us=number)
         slots.add(slot_of(key_of(probe)))
     return len(slots) == 1
@@ -154,7 +156,8 @@ class Cluster:
 
     def _store_layout(self, ranges: list[SlotRange], now: float) -> None:
         self._read_at = now
-        self._ranges, self._redirects = ranges, {}
+        self._ranges = ranges
+        self._redirects = {}
         self._recent_layouts.append((now, ranges))
         while self._recent_layouts[0][0] < now - DEMOTION_S:
             self._recent_layouts.popleft()

@@ -84,7 +84,8 @@ class RedisConnection:
                 uses_tls = issubclass(self.pool.connection_class, redis.SSLConnection)
                 reason = _TLS_HINTS.explain_first_connection(reason, uses_tls=uses_tls)
             raise SinkUnavailable(reason, unknown=False) from error
-        self.peer, self._has_connected = _peer_address(connection), True
+        self.peer = _peer_address(connection)
+        self._has_connected = True
         return connection
 
     def drop(self) -> None:

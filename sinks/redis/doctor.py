@@ -165,7 +165,8 @@ def _examine_durability(info: Mapping[str, Any], name: str, cli: str) -> Iterato
 
 
 def _examine_memory(info: Mapping[str, Any], name: str, cli: str, backlog: Backlog, share: float) -> Iterator[Finding]:
-    limit, used_bytes = info.get("maxmemory") or info.get("total_system_memory"), info.get("used_memory", 0)
+    limit = info.get("maxmemory") or info.get("total_system_memory")
+    used_bytes = info.get("used_memory", 0)
     backlog_bytes = 0 if backlog.has_window else round(share * (backlog.size + OVERHEAD_BYTES * backlog.messages))
     if limit and used_bytes + backlog_bytes > FULL_FRACTION * limit:
         detail = f"Redis at {name} uses {about_size(used_bytes)} of {about_size(limit)}"

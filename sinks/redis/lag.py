@@ -53,8 +53,11 @@ class StreamLag:
     def __init__(
         self, stream: str, group: str, maxlen: int | None, call: Callable[..., Any], observer: Observer
     ) -> None:
-        self._stream, self._group, self._maxlen = stream, group, maxlen
-        self._call, self._observer = call, observer
+        self._stream = stream
+        self._group = group
+        self._maxlen = maxlen
+        self._call = call
+        self._observer = observer
 
     def measure(self) -> Measurement:
         unread, pending, lost, first_id, first_pending, last_id, length = self._call(
@@ -108,7 +111,10 @@ class StreamLag:
 
     def _count_unread(self, first_id: bytes, last_id: bytes, length: int) -> int:
         """Estimate the number of entries from `first_id` to the end of the stream."""
-        total, limit, cursor, deadline = 1, 4, first_id, time.monotonic() + COUNT_BUDGET_S
+        total = 1
+        limit = 4
+        cursor = first_id
+        deadline = time.monotonic() + COUNT_BUDGET_S
         while time.monotonic() < deadline:
             page_count, cursor, size = self._call("EVAL", _COUNT_SCRIPT, 1, self._stream, cursor, limit)
             total += page_count

@@ -22,7 +22,10 @@ from sinks.redis.connection import RedisConnection, request
 
 FIELD: Final = "relay_result"
 JOBS_PER_GROUP: Final = 10_000
-STARTED_BIT, FAILED_BIT, FINISHED_BIT, HANDED_OVER_BIT = 8, 4, 2, 1
+STARTED_BIT = 8
+FAILED_BIT = 4
+FINISHED_BIT = 2
+HANDED_OVER_BIT = 1
 PAGE_SIZE: Final = 500
 """The number of jobs or keys that one round trip reads."""
 
@@ -52,7 +55,9 @@ class WorkerRecords(Tracker):
     loses_jobs = True
 
     def __init__(self, connect: Callable[[], RedisConnection], ledger: str, prefix: str) -> None:
-        self._connect, self._ledger, self._prefix = connect, ledger, prefix
+        self._connect = connect
+        self._ledger = ledger
+        self._prefix = prefix
         self._no_record = JobResult("unknown", f"not started, or the workers do not load {self.recorder}")
 
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
@@ -112,7 +117,8 @@ class WorkerRecords(Tracker):
 
     def _scan_keys(self, pattern: str, of_type: str) -> Iterator[bytes]:
         """Yield the job library's keys of one type that match a pattern. That reads the names of all keys."""
-        cursor, pattern = None, re.sub(r"([*?\[\]\\])", r"\\\1", self._prefix) + pattern
+        cursor = None
+        pattern = re.sub(r"([*?\[\]\\])", r"\\\1", self._prefix) + pattern
         while cursor != b"0":
             cursor, page = self._read("SCAN", cursor or 0, "MATCH", pattern, "COUNT", 10 * PAGE_SIZE, "TYPE", of_type)
             yield from page
@@ -148,7 +154,8 @@ class SidekiqTracker(WorkerRecords):
             yield from self._scan("HSCAN", key)
 
     def remove(self, destination: str, jobs: Sequence[SentJob]) -> int:
-        tags, dead_key = {tag_of(self._ledger, job.id).encode() for job in jobs}, f"{self._prefix}dead"
+        tags = {tag_of(self._ledger, job.id).encode() for job in jobs}
+        dead_key = f"{self._prefix}dead"
         dead_jobs = [job for job in self._scan("ZSCAN", dead_key) if tags.intersection(_TAG.findall(job))]
         return sum(
             self._read("ZREM", dead_key, *dead_jobs[start : start + PAGE_SIZE])

@@ -141,7 +141,8 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
             queue = _field(job, "queue")
             return isinstance(queue, str) and (queue in queues if queues else not queue.endswith("-shadow"))
 
-        overdue, now = 0, repr(time.time())
+        overdue = 0
+        now = repr(time.time())
         for key in map(self._key, ("schedule", "retry")):
             due_range = (key, "-inf", now)
             total, sample = self._read_optional(
@@ -234,7 +235,9 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
-        sink, max_bytes, claimed_us = self.config.name, self.fence.largest_argument, batch.claimed_us
+        sink = self.config.name
+        max_bytes = self.fence.largest_argument
+        claimed_us = batch.claimed_us
         writer = self._writer(claimed_us)
         schedule = Command(self._key("schedule"), "ZADD", self._key("schedule"), variadic=True)
         lpush = cache(self._lpush)
@@ -247,7 +250,8 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
                 run_at = None
             queue = overrides.get("queue") or options.queue.render(message, sink)
             if SHADOW in message.headers:
-                queue, overrides = destination_of(message, queue), {**overrides, "shadow": True}
+                queue = destination_of(message, queue)
+                overrides = {**overrides, "shadow": True}
             if message.headers and (replay := replay_of(message)):
                 overrides = {**overrides, "replay": replay}
             command = lpush(queue)
@@ -263,14 +267,16 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
         return {"job": self._encode_job(message).decode()}
 
     def _encode_job(self, message: Message) -> bytes:
-        overrides, template = attributes(message.headers), self.config.options.queue
+        overrides = attributes(message.headers)
+        template = self.config.options.queue
         queue = overrides.get("queue") or template.render(message, self.config.name)
         self._lpush(queue)  # This raises `Unsendable` if the queue's name is invalid.
         return self._writer(time.time_ns() // 1000).write(message, queue, overrides, scheduled=False)
 
     def preview(self, message: Message) -> Preview:
         job = read_headers(self._encode_job(message))
-        arguments, retry = digits_kept(job["args"]).encode(), {"retry": job.pop("retry")}
+        arguments = digits_kept(job["args"]).encode()
+        retry = {"retry": job.pop("retry")}
         other_attributes = {name: value for name, value in job.items() if name not in RESERVED_ATTRIBUTES}
         return Preview(job.get("wrapped") or job["class"], arguments, other_attributes, retry)
 

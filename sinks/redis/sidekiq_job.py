@@ -200,7 +200,8 @@ class JobWriter:
     def _job_data(self, message: Message, queue: str, arguments: bytes) -> bytes:
         """Return the job's data as `ActiveJob::Core#serialize` writes it; locale and time zone are the worker's own
         defaults."""
-        job_class, job_id = json_text(self._name_of(message.kind)).encode(), uuid_bytes(message.message_id)
+        job_class = json_text(self._name_of(message.kind)).encode()
+        job_id = uuid_bytes(message.message_id)
         return _JOB_DATA_FORMAT % (job_class, job_id, json_text(queue).encode(), arguments, self._enqueued_text)
 
 

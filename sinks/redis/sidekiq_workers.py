@@ -54,7 +54,8 @@ def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) 
 
 
 def unread_queues(connection: RedisConnection, prefix: str, destinations: Collection[str]) -> list[UnreadQueue]:
-    processes, queue_prefix = _processes(connection, prefix), f"{prefix}queue:"
+    processes = _processes(connection, prefix)
+    queue_prefix = f"{prefix}queue:"
     served_keys = {queue_prefix + queue for process in processes for queue in _queues_of(process)}
     is_scaled_down = not processes and bool(connection.call(request("GET", f"{prefix}stat:processed"))[0])
     return [

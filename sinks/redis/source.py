@@ -75,14 +75,21 @@ class StreamSource(Source):
         timeout: float,
         maxlen: int | None,
     ) -> None:
-        self._location, self._subscription = location, subscription
-        self._stream, self._group, self._ordered = stream, subscription.group, subscription.ordered
-        self._owner, self._servers, self._disconnect = owner, servers, disconnect
+        self._location = location
+        self._subscription = subscription
+        self._stream = stream
+        self._group = subscription.group
+        self._ordered = subscription.ordered
+        self._owner = owner
+        self._servers = servers
+        self._disconnect = disconnect
         self._max_block_s = timeout / 4
         self._lag = StreamLag(stream, self._group, maxlen, self._send, owner.observer)
-        self._lease_s, self._lease_ms = subscription.lease_s, round(1000 * subscription.lease_s)
+        self._lease_s = subscription.lease_s
+        self._lease_ms = round(1000 * subscription.lease_s)
         self._turn_key = f"outbox-relay:turn:{{{TAGS[slot_of(stream)]}}}:{stream}:{self._group}"
-        self._member_id, self._epoch = "", 0
+        self._member_id = ""
+        self._epoch = 0
         self._lease: BrokerLease | None = None
         """None until this member has joined, and in an ordered sink has the turn."""
         self._leased: dict[bytes, int] = {}
@@ -191,8 +198,12 @@ class StreamSource(Source):
     def _reset_membership(self) -> None:
         if self._lease is not None:
             self._lease.lose()
-        self._lease, self._member_id, self._check_at = None, "", 0.0
-        self._leased, self._to_acknowledge, self._to_release = {}, [], {}
+        self._lease = None
+        self._member_id = ""
+        self._check_at = 0.0
+        self._leased = {}
+        self._to_acknowledge = []
+        self._to_release = {}
 
     def _renew(self, lease: BrokerLease) -> None:
         if (started_at := time.monotonic()) < self._renew_at:
@@ -263,7 +274,8 @@ class StreamSource(Source):
         idle_ms = 0 if self._ordered else self._lease_ms
         pending = self._send_fenced("XPENDING", self._stream, self._group, "IDLE", idle_ms, b"(" + cursor, "+", limit)
         candidates = {entry_id: (owner, count) for entry_id, owner, _, count in pending if entry_id not in self._leased}
-        entries, tried_ids = {}, list(candidates)
+        entries = {}
+        tried_ids = list(candidates)
         if candidates:
             reply = self._run_operation("claim", CONSUMER, idle_ms, self._subscription.fetch_bytes, *candidates)
             del tried_ids[reply.pop() :]
@@ -291,7 +303,8 @@ class StreamSource(Source):
         fields: dict[str, Any] = {}
         headers: dict[str, Any] = {}
         entry = dict(zip(raw_fields[::2], raw_fields[1::2], strict=True))
-        data, key = entry.pop(b"payload", None), entry.pop(b"key", None)
+        data = entry.pop(b"payload", None)
+        key = entry.pop(b"key", None)
         for name, value in entry.items():
             if name in _FIELDS:
                 fields[_FIELDS[name]] = value.decode(errors="replace")
@@ -307,7 +320,8 @@ class StreamSource(Source):
                 content = {
                     text_of(name): text_of(value) for name, value in zip(raw_fields[::2], raw_fields[1::2], strict=True)
                 }
-                data, headers = json.dumps(content, ensure_ascii=False).encode(), {}
+                data = json.dumps(content, ensure_ascii=False).encode()
+                headers = {}
             else:
                 headers |= {text: text_of(entry[name]) for name, text in _FIELDS.items() if name in entry}
             entry_id = position.decode()

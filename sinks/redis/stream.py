@@ -97,7 +97,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         return self.config.name if stream.text == "{sink}" else stream.constant
 
     def source(self, subscription: Subscription, owner: Owner) -> Source:
-        config, reader = self.config, RedisStreamSink(self.config)
+        config = self.config
+        reader = RedisStreamSink(self.config)
         stream, *other_streams = subscription.destinations_or(config.options.stream.text, config.name, "stream")
         if other_streams or not is_stream_name(stream) or (subscription.destinations and {"*", "?"} & {*stream}):
             raise BadOption(
@@ -122,7 +123,9 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         return [("stream", ("XADD", key, "*", "kind", "")) for key in destinations]
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
-        max_bytes, envelope, xadd = self.fence.largest_argument, self._envelope, cache(self._xadd)
+        max_bytes = self.fence.largest_argument
+        envelope = self._envelope
+        xadd = cache(self._xadd)
 
         def push(message: Message) -> Push:
             stream = self.key_of(message)
@@ -150,7 +153,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
 
     def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
         self.open()
-        start, last_id = str(max(since_ms, 0)), self._last_id(destination)
+        start = str(max(since_ms, 0))
+        last_id = self._last_id(destination)
         while entries := self._read("XRANGE", destination, start, last_id, "COUNT", READ_BACK_ENTRIES):
             for position, raw_fields in entries:
                 fields = pairs(raw_fields)
@@ -179,7 +183,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         return [self._consumption(destination, position, info[b"name"], info[b"last-delivered-id"]) for info in groups]
 
     def _consumption(self, stream: str, position: str, group: bytes, last_id: bytes) -> Consumption:
-        name, detail = group.decode(errors="replace"), f"last delivered id {last_id.decode()}"
+        name = group.decode(errors="replace")
+        detail = f"last delivered id {last_id.decode()}"
         if [*map(int, last_id.split(b"-"))] < [*map(int, position.split("-"))]:
             return Consumption(name, "unread", detail)
         for _, consumer, idle_ms, deliveries in self._read("XPENDING", stream, group, position, position, 1):
@@ -188,7 +193,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         return Consumption(name, "consumed", detail)
 
     def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
-        groups, stream = self.config.options.consumer_groups, self.sole_destination
+        groups = self.config.options.consumer_groups
+        stream = self.sole_destination
         return StreamTracker(lambda key, packed: self._connected_fence().read(key, packed), groups, stream, notes)
 
     def _last_id(self, stream: str) -> bytes:
@@ -228,7 +234,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         self, stream: str, group: dict[bytes, Any], length: int, wanted: Wanted
     ) -> tuple[int | None, float | None]:
         """Return the number of entries that a group of `XINFO GROUPS` has not read, and the time of the oldest."""
-        start, lag = b"(" + group[b"last-delivered-id"], group.get(b"lag")
+        start = b"(" + group[b"last-delivered-id"]
+        lag = group.get(b"lag")
         if not (first_unread := self._read("XRANGE", stream, start, "+", "COUNT", 1)):
             return 0, None
         if (lag is None or lag < 1) and wanted.depth:
@@ -243,13 +250,17 @@ def _encode_entry(message: Message, max_bytes: int) -> tuple[bytes, int]:
 
     Raises `Unsendable` if its data or a header has more than `max_bytes` bytes, or it has too many headers.
     """
-    data, kind = message.data, message.kind.encode()
+    data = message.data
+    kind = message.kind.encode()
     check_size(data, max_bytes)
-    uuid, created_at = uuid_bytes(message.message_id), rfc3339_bytes(message.created_us)
-    packed, count = _FIELDS_FORMAT % (len(uuid), uuid, len(kind), kind, len(created_at), created_at, len(data), data), 8
+    uuid = uuid_bytes(message.message_id)
+    created_at = rfc3339_bytes(message.created_us)
+    packed = _FIELDS_FORMAT % (len(uuid), uuid, len(kind), kind, len(created_at), created_at, len(data), data)
+    count = 8
     if message.key is not None:
         key = message.key.encode()
-        packed, count = packed + _KEY_FORMAT % (len(key), key), 10
+        packed = packed + _KEY_FORMAT % (len(key), key)
+        count = 10
     if not message.headers:
         return packed, count
     if len(message.headers) > MAX_PER_COMMAND:

@@ -36,7 +36,10 @@ class StreamTracker(Tracker):
     def __init__(
         self, read: Callable[[str, bytes], Any], groups: Sequence[str], stream: str | None, notes: dict[str, Any]
     ) -> None:
-        self._read, self._groups, self._stream, self._notes = read, groups, stream, notes
+        self._read = read
+        self._groups = groups
+        self._stream = stream
+        self._notes = notes
         self._group_cache: dict[str, dict[str, dict[bytes, Any]]] = {}
         """This check's replies to XINFO GROUPS, by stream and group."""
 
@@ -103,13 +106,15 @@ class StreamTracker(Tracker):
         return self._group_cache[stream]
 
     def _update_gaps(self, stream: str) -> None:
-        is_first_check, previous_notes = stream not in self._notes["streams"], self._notes["streams"].get(stream, {})
+        is_first_check = stream not in self._notes["streams"]
+        previous_notes = self._notes["streams"].get(stream, {})
         oldest_entries = self._read(stream, request("XRANGE", stream, "-", "+", "COUNT", 1))
         notes = self._notes["streams"][stream] = {
             name: previous_notes.get(name, {}) for name in self._group_cache[stream]
         }
         for name, group in self._group_cache[stream].items():
-            gaps, count = Gaps(notes[name]), group.get(b"entries-read")
+            gaps = Gaps(notes[name])
+            count = group.get(b"entries-read")
             if name not in previous_notes:
                 gaps.move(_next_unread(group), "" if is_first_check else _LATE)
             # XGROUP SETID clears the count of read entries, which Redis has since 7.0.

@@ -87,7 +87,8 @@ def _normalize_scheme(url: str) -> str:
     scheme, separator, rest = url.partition("://")
     scheme = re.sub("^valkey", "redis", scheme.lower())
     if scheme == "redis+socket":
-        scheme, rest = "unix", re.sub(r"(?<=[?&])virtual_host=", "db=", rest)
+        scheme = "unix"
+        rest = re.sub(r"(?<=[?&])virtual_host=", "db=", rest)
     return f"{scheme}{separator}{rest}"
 
 

@@ -50,7 +50,8 @@ class TaskMaker(EntryMaker):
         return self._queues(message, client_header(message))[0]
 
     def make(self, message: Message, position: int, claimed_us: int) -> Entry:
-        client, options = client_header(message), self._options
+        client = client_header(message)
+        options = self._options
         destination, queue = self._queues(message, client)
         document = document_of(
             named(message, options),
@@ -79,9 +80,12 @@ class TaskMaker(EntryMaker):
         """Return a task's queue in SQS, and Celery's name for that queue. May raise `Unsendable`."""
         if client and client.broadcast:
             raise Unsendable("a broadcast: expected a sink for Redis")
-        name, prefix, url = self._queue.render(message, self._config.name), self._options.prefix, None
+        name = self._queue.render(message, self._config.name)
+        prefix = self._options.prefix
+        url = None
         if client and self._queue == CHOSEN_BY_TASK:
-            prefix, url = prefix if client.prefix is None else client.prefix, client.queue_url
+            prefix = prefix if client.prefix is None else client.prefix
+            url = client.queue_url
         queue = destination_of(message, url or queue_for_celery(name, prefix))
         if not is_queue(queue):
             raise Unsendable(f"queue: expected {QUEUE_FORMS}, got {quoted(queue)}")

@@ -42,11 +42,9 @@ class Reader(NamedTuple):
     foreign_kind: str | None
 
     def record_of(self, message: Mapping[str, Any], lease: BrokerLease) -> Record:
-        original, handle, group = (
-            _raw_message_of(message),
-            message["ReceiptHandle"],
-            message.get("Attributes", {}).get(GROUP),
-        )
+        original = _raw_message_of(message)
+        handle = message["ReceiptHandle"]
+        group = message.get("Attributes", {}).get(GROUP)
         headers = dict(original.attributes)
         fields: dict[str, Any] = {name: headers.pop(name) for name in _FIELDS if name in headers}
         is_ours = claims_our_format(fields)
@@ -64,7 +62,8 @@ class Reader(NamedTuple):
 
 
 def _raw_message_of(message: Mapping[str, Any]) -> _RawMessage:
-    body, raw_attributes = message["Body"], message.get("MessageAttributes", {})
+    body = message["Body"]
+    raw_attributes = message.get("MessageAttributes", {})
     attributes = {
         name: attribute.get("StringValue") or text_of(attribute.get("BinaryValue"))
         for name, attribute in raw_attributes.items()

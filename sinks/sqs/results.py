@@ -51,7 +51,9 @@ class SqsTracker(Tracker):
     """
 
     def __init__(self, client: Callable[[], SqsClient], queue: str | None, notes: dict[str, Any]) -> None:
-        self._client, self._queue, self._notes = client, queue, notes
+        self._client = client
+        self._queue = queue
+        self._notes = notes
         self._counts: dict[str, _Counts] = {}
         self._emptied_queues: set[str] = set()
         """The queues whose dead letters have become fewer since the last check."""
@@ -70,14 +72,16 @@ class SqsTracker(Tracker):
             self._update_note(queue)
 
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
-        counts, newest_id = self._count(destination), max((job.id for job in jobs), default=0)
+        counts = self._count(destination)
+        newest_id = max((job.id for job in jobs), default=0)
         if destination not in self._notes:
             self._notes[destination] = {"dead": counts.dead, "uncounted_upto": newest_id if counts.dead else 0}
             self._update_note(destination)
         note = self._notes[destination]
         if destination in self._emptied_queues:
             note["emptied_upto"] = max(newest_id, note.get("emptied_upto", 0))
-        failures, results = note["failed"], []
+        failures = note["failed"]
+        results = []
         # A lagging count may include none of the recent jobs, so assume that all counted messages are older jobs.
         cleared_count = sum(job.age_s >= COUNT_LAG_S for job in jobs) - max(queued for _, queued in note["held"])
         for index, job in enumerate(jobs):
@@ -101,7 +105,8 @@ class SqsTracker(Tracker):
         return self._count(destination).dead
 
     def _update_note(self, queue: str) -> None:
-        note, counts = self._notes[queue], self._count(queue)
+        note = self._notes[queue]
+        counts = self._count(queue)
         if counts.dead < note["dead"]:
             self._emptied_queues.add(queue)
         failures = 0 if queue in self._emptied_queues else note.get("failed", 0) + counts.dead - note["dead"]

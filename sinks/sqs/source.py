@@ -62,13 +62,16 @@ class SqsSource(Source):
     """One consumer of a queue. Other threads make the requests, but only the fetcher's thread changes the state."""
 
     def __init__(self, config: SinkConfig[SqsOptions], subscription: Subscription, owner: Owner) -> None:
-        self._config, self._owner, self._ordered = config, owner, subscription.ordered
+        self._config = config
+        self._owner = owner
+        self._ordered = subscription.ordered
         self._queue = _queue_of(config, subscription)
         self._lease_s = min(max(round(subscription.lease_s), SHORTEST_LEASE_S), LONGEST_LEASE_S)
         self._in_flight = config.options.in_flight
         self._filters_kinds = "*" not in subscription.kinds
         self._reader = Reader(self._queue, _groups_are_keys(config.options), subscription.foreign_kind)
-        self._fetch_bytes, self._message_bytes = subscription.fetch_bytes, 1
+        self._fetch_bytes = subscription.fetch_bytes
+        self._message_bytes = 1
         self._max_receives: int | None = None
         """The `maxReceiveCount` of the queue's redrive policy. Any thread may set it."""
         self._policy_due_at = 0.0
@@ -141,7 +144,11 @@ class SqsSource(Source):
         if self._client is not None:
             self._client.close()
         self._client = self._threads = self._error = None
-        self._calls, self._batches, self._fetched_records, self._to_delete, self._to_release = {}, {}, [], [], []
+        self._calls = {}
+        self._batches = {}
+        self._fetched_records = []
+        self._to_delete = []
+        self._to_release = []
         self._requested_count = self._receives = self._deletes = 0
         self._delayed_deletes.clear()
 
@@ -157,7 +164,8 @@ class SqsSource(Source):
     def conflict_with(self, other: Source) -> str | None:
         if not isinstance(other, SqsSource):
             return None
-        (account, name), (other_account, other_name) = account_and_name(self._queue), account_and_name(other._queue)
+        account, name = account_and_name(self._queue)
+        other_account, other_name = account_and_name(other._queue)
         if name != other_name or _service_of(self._config) != _service_of(other._config):
             return None
         advice = f'queue "{name}", and SQS has no groups. Give each sink its own queue, or one sink all the handlers'

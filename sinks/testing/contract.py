@@ -173,7 +173,8 @@ class SinkContract(ABC):
         messages = [message(1), message(2)]
         with self.opened() as sink:
             assert self._probe(sink, messages[:1]) == [DELIVERED]
-            in_use, probes = _threads_and_files(), 0
+            in_use = _threads_and_files()
+            probes = 0
             with self.outage():
                 until = time.monotonic() + PROBING_S
                 while probes < PROBES and time.monotonic() < until:

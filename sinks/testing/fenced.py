@@ -51,7 +51,8 @@ class FencedSinkContract(SinkContract):
 
     def test_any_of_several_earlier_claims_may_have_delivered(self) -> None:
         first, second, third = message(1), message(2), message(3)
-        sent_batch, stalled_batch = batch([first]), batch([second, third])
+        sent_batch = batch([first])
+        stalled_batch = batch([second, third])
         retries = [
             first._replace(prior_tokens=(stalled_batch.token, sent_batch.token)),
             second._replace(prior_tokens=(stalled_batch.token,)),

@@ -38,7 +38,8 @@ class ConfigFile:
     """The configuration file as the command found it. With `overwrite`, its contents are disregarded."""
 
     def __init__(self, path: Path, database_url: str | None, *, overwrite: bool) -> None:
-        self.path, self.exists = path, path.exists() and not overwrite
+        self.path = path
+        self.exists = path.exists() and not overwrite
         self.service: str | None = None
         """The service that the new text names, unless the file has that key already."""
         if self.exists:

@@ -60,7 +60,8 @@ class BridgeDraft(Draft):
     question_separator = "\n"
 
     def __init__(self, database: Database, table: tuple[str, str], sink: Mapping[str, Any], *, owns_sink: bool) -> None:
-        self.database, self.relation = database, table
+        self.database = database
+        self.relation = table
         with self._reading() as conn:
             self.sample = Sample(conn, table)
             if (definition := read_definition(conn, table)) is None:
@@ -163,7 +164,8 @@ class BridgeDraft(Draft):
         """Give a setting the user's value. An empty text removes the setting."""
         self.answered.add(setting)
         if setting == "done":
-            self.lacks_done, self.update = False, None
+            self.lacks_done = False
+            self.update = None
         self.guesses.pop(setting, None)
         self.doubts.pop(setting, None)
         if not setting.startswith(SINK_PREFIX):

@@ -256,7 +256,8 @@ class Setup:
         return [step._replace(is_automatic=False) if step.is_policy and not adds_policies else step for step in steps]
 
     def _run(self, adoption: AdoptionSettings, steps: Sequence[Step], *, is_patient: bool) -> None:
-        table, time_limit_s = adoption.adapter.table, LOCK_TIME_LIMIT_S if is_patient else LOCK_WAIT_S
+        table = adoption.adapter.table
+        time_limit_s = LOCK_TIME_LIMIT_S if is_patient else LOCK_WAIT_S
         for step in (step for step in steps if step.is_automatic):
             try:
                 work = partial(_execute, self.database, table, step)

@@ -76,7 +76,8 @@ def inspect(database: Database, table: tuple[str, str], slot: str | None, public
         raise refuse(obstacle)
     publication_rows = database.query(statement("adopt/comparison/debezium/publications"), {"oids": oids})
     publications = {row[0]: Publication(*row) for row in publication_rows}
-    plugins, readable_publications = {}, {}
+    plugins = {}
+    readable_publications = {}
     for slot_name, plugin, requested_names in database.query(statement("adopt/comparison/debezium/slots")):
         plugins[slot_name] = plugin
         readable_publications[slot_name] = [
@@ -139,7 +140,8 @@ def checks(setup: Setup, sink: str) -> Iterator[str]:
 
 def steps(setup: Setup, sink: str, columns: Sequence[str]) -> Iterator[Step]:
     """Yield the steps of the switch, and then the rollback. `columns` are the trigger's arguments."""
-    original, private_name = setup.publication, setup.private_publication
+    original = setup.publication
+    private_name = setup.private_publication
     values = {
         "publication": Identifier(private_name),
         "publication_name": Literal(private_name),

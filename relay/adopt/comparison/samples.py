@@ -125,7 +125,9 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
         UsageError: the table is a job library's, or a view.
         ActionRequired: the adoption does not fit its table, or this role may not read it.
     """
-    table, sample, started_at = adoption.adapter, _new_sample(rows), time.monotonic()
+    table = adoption.adapter
+    sample = _new_sample(rows)
+    started_at = time.monotonic()
     rows_by_id: dict[str, SampleRow | SkippedJob] = {}
     try:
         with database.transaction() as conn:
@@ -180,7 +182,8 @@ def _read_adopted_rows(
     is_narrow: bool,
 ) -> dict[str, SampleRow | SkippedJob]:
     """Return the sampled rows of one snapshot by id. With `is_narrow`, read only the newest rows that match `where`."""
-    options, names = table.options, dict(table.names())
+    options = table.options
+    names = dict(table.names())
     where = Expression(sql=options.where) if isinstance(options.where, str) else options.where
     # A `where` can select the adoption's rows, tell unsent rows from sent ones, or do both.
     has_sent_mark = not columns_of(where).isdisjoint(options.changes)
@@ -275,7 +278,8 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
         except psycopg.errors.InsufficientPrivilege as error:
             privileges = f"relay_worker, relay_writer, select on {name}, and temporary tables"
             raise ActionRequired(f"{error.diag.message_primary}: this command needs {privileges}") from error
-    sample, has_fed_relay = _add_messages(_new_sample(rows), messages), _has_fed_relay(database, (schema, table))
+    sample = _add_messages(_new_sample(rows), messages)
+    has_fed_relay = _has_fed_relay(database, (schema, table))
     strict_sinks = {sink_name for (sink_name,) in database.query(statement("adopt/comparison/samples/strict_sinks"))}
     for sink, sink_rows in sample.by_sink.items():
         waiting_ids = {pending_row.id for pending_row in pending(database, sink, rows).by_sink[sink]}

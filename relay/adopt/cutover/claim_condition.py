@@ -38,7 +38,8 @@ def digest(adoption: AdoptionSettings) -> str:
 def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
     """Return the SQL condition under which a worker may claim a job. Call `table_checks.problems` first."""
     table = Table.of(adoption.adapter).for_new_rows()
-    names, options = table.names(), table.options
+    names = table.names()
+    options = table.options
     types = [table.sql.types.get(column, "") for column in (*options.id_parts, options.key) if column]
     needed_parts = {
         "in_share": True,

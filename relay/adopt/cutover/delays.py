@@ -111,7 +111,9 @@ def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) ->
     names = {**table.names(), "column": identifier(column.name), "type": SQL(column.type)}
     note_ctids, ids, original_times, delayed_times = map(list, zip(*notes, strict=True))
     params = {**table.values(), "name": column.name, "ids": ids, "originals": original_times, "delayed": delayed_times}
-    locked_jobs, waiting_ctids, waiting_keys = [], [], set()
+    locked_jobs = []
+    waiting_ctids = []
+    waiting_keys = set()
     with conn.transaction():
         conn.execute(write_lock_script(conn, table, [update_of(table, column.name)], {}), prepare=False)
         for note_number, key, relation, job_ctid in conn.execute(_sql("lock_jobs", **names), params).fetchall():

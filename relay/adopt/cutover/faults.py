@@ -98,7 +98,8 @@ def find_all(database: Database, adoptions: Mapping[str, AdoptionSettings]) -> I
 
 def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_shadow: bool = False) -> list[Fault]:
     """Return the faults of the native table of a running cut-over. This needs no privilege on that table."""
-    name, table = adoption.name, ".".join(adoption.adapter.table)
+    name = adoption.name
+    table = ".".join(adoption.adapter.table)
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
         if problems := table_checks.problems(conn, adoption.adapter, adoption.stay_if, may_be_hidden=True):
@@ -113,7 +114,8 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
     params = head_start.names(adoption)
     if (trigger := _read_trigger(database, params)) is None:
         return _lost_trigger_faults(database, params, share) if expected_trigger else []
-    subject, command = f"the head start's trigger on {table}", _set_command(name, share)
+    subject = f"the head start's trigger on {table}"
+    command = _set_command(name, share)
     is_inherited = trigger.reserves_jobs and head_start.may_inherit(adoption)
     if expected_trigger is None and not is_inherited:
         if head_start.is_possible(adoption):
@@ -184,7 +186,8 @@ def _mismatch_reason(library: Library, trigger: InstalledTrigger, expected_sourc
 
     A source that differs from `expected_source` may still fit, because the triggers of older releases keep working.
     """
-    columns, known_names = set(library.installed[library.table]), _quoted_names(trigger.source)
+    columns = set(library.installed[library.table])
+    known_names = _quoted_names(trigger.source)
     if missing_columns := known_names - _quoted_names(expected_source) - columns - set(library.table):
         return f"it names {', '.join(sorted(missing_columns))}, which was renamed or dropped"
     # A trigger that reserves jobs saves every column.
@@ -211,7 +214,8 @@ def _quoted_names(source: str) -> set[str]:
 
 
 def _ddl(database: Database, name: str, adoption: AdoptionSettings) -> str:
-    trigger, (schema, table) = head_start.names(adoption)["trigger"], adoption.adapter.table
+    trigger = head_start.names(adoption)["trigger"]
+    schema, table = adoption.adapter.table
     names = {"function": Identifier(schema, trigger), "trigger": Identifier(trigger), "jobs": Identifier(schema, table)}
     return SQL(statement(f"adopt/cutover/faults/{name}")).format(**names).as_string(database.connection()).strip()
 

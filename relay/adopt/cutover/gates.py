@@ -106,7 +106,8 @@ def horizon_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Ga
 
 def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield the gates `verified`, `quiet` and `deployed` if they are enabled. They read only recorded data."""
-    params, stays_in_use = {"adoption": adoption.name}, not adoption.workers_stop
+    params = {"adoption": adoption.name}
+    stays_in_use = not adoption.workers_stop
     gates = adoption.gates
     for name, required_s, label in (
         ("verified", gates.verified, "relay verify, which the finish runs for you, has covered"),

@@ -97,7 +97,8 @@ def _build_trigger(
 ) -> Trigger | None:
     library = adoption.adapter.for_new_rows()
     column = library.time_column()
-    gate, older_sources = ("gate_function", "gate"), []
+    gate = ("gate_function", "gate")
+    older_sources = []
     if method == "reservation":
         source = reservations.trigger_source(conn, adoption)
         parts: tuple[str, ...] = (*gate, "reserving_function", "returning_trigger", "deferred_trigger")
@@ -140,7 +141,8 @@ def definition(conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: 
     """Return the DDL statement `name` of `head_start.sql`, with `source` as the function's body."""
     schema, table = adoption.adapter.table
     # Triggers run in the order of their names, and the gate must be first.
-    trigger, gate = names(adoption)["trigger"], f"relay_gate_{adoption.name}"
+    trigger = names(adoption)["trigger"]
+    gate = f"relay_gate_{adoption.name}"
     counter = f"relay.head_start_{hashlib.blake2b(adoption.name.encode(), digest_size=4).hexdigest()}"
     values = {"adoption": adoption.name, "counter": counter, "jobs": JOBS_PER_TRANSACTION}
     text = SQL(statement(f"adopt/cutover/head_start/{name}")).format(
@@ -237,7 +239,8 @@ def turn_on(
         conn.execute(statement("adopt/inventory/report/begin"))
         if table_checks.problems(conn, adoption.adapter):
             return
-        method, was_reserving = method_of(adoption), _is_reserving(adoption, _read_trigger(database, adoption))
+        method = method_of(adoption)
+        was_reserving = _is_reserving(adoption, _read_trigger(database, adoption))
         statements = changes(database, adoption)
         missing_privileges = missing_grants(conn, adoption) if method else []
     if was_reserving and keep_reserving and method != "reservation":
@@ -265,7 +268,8 @@ def turn_on(
 
 def changes(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return the statements that `turn_on` would run. Call `table_checks.problems` first, in the same transaction."""
-    conn, installed = database.connection(), _read_trigger(database, adoption)
+    conn = database.connection()
+    installed = _read_trigger(database, adoption)
     trigger = _build_trigger(conn, adoption, method_of(adoption))
     if trigger is None:
         return [definition(conn, adoption, "drop")] if installed else []

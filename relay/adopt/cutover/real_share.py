@@ -90,10 +90,8 @@ def measure(
             else None
         )
 
-    overall_estimate, recent_estimates = (
-        measure_since("measured_share"),
-        (measure_since("recent_share", seconds) for seconds in RECENT_PERIODS_S),
-    )
+    overall_estimate = measure_since("measured_share")
+    recent_estimates = (measure_since("recent_share", seconds) for seconds in RECENT_PERIODS_S)
     return overall_estimate, next(
         (estimate for estimate in recent_estimates if estimate and estimate.jobs >= RECENT_JOBS), overall_estimate
     )
@@ -119,7 +117,8 @@ def reported_obstacles(
     Args:
         listed: the skipped jobs that the status already lists. Their reasons are not repeated.
     """
-    params, known_reasons = {"adoption": adoption.name}, {group.reason for group in listed}
+    params = {"adoption": adoption.name}
+    known_reasons = {group.reason for group in listed}
     obstacles = [
         ("refused", f"relays have lately left {counted(jobs, 'job')} in the table, each because {reason}")
         for reason, jobs in database.query(statement("adopt/cutover/status/lately_skipped"), params)
@@ -208,6 +207,7 @@ def _few_keys(database: Database, adoption: AdoptionSettings) -> Iterator[tuple[
         # An expression may fail for a finished row.
         with suppress(ActionRequired), database.transaction() as conn:
             counts += conn.execute(query, adoption.adapter.values()).fetchall()
-    keys, jobs = max(keys for keys, _ in counts), max(jobs for _, jobs in counts)
+    keys = max(keys for keys, _ in counts)
+    jobs = max(jobs for _, jobs in counts)
     if jobs >= MIN_MEASURED_JOBS and keys <= min(FEW_KEYS, jobs // 2):
         yield "few_keys", f"the percentage applies to keys, and there are few: {keys} in a sample of {jobs:,} jobs"

@@ -51,8 +51,10 @@ def recover(
             if not conn.execute(statement("adopt/cutover/stranded/take_over"), {**params, "source": source}).rowcount:
                 raise UsageError(f'--from: expected a table as relay status --check names it, got "{source}"')
         log_id = steps.log(conn, adoption.name, "recover", {"from": list(sources), "renamed": dict(renamed)})
-    reservations, mode = Reservations(adoption, renamed=renamed), MoveMode(0, may_return=state.finished_at is None)
-    total_jobs, jobs = 0, 1
+    reservations = Reservations(adoption, renamed=renamed)
+    mode = MoveMode(0, may_return=state.finished_at is None)
+    total_jobs = 0
+    jobs = 1
     while jobs:
         with steps.naming_missing_grants(database, adoption), database.transaction() as conn:
             conn.execute(statement("adopt/polling/transfer/begin"), params)

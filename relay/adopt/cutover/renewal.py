@@ -46,7 +46,8 @@ class HeadStart:
         Args:
             skipped: the ids of the jobs that the mover leaves in their table.
         """
-        adoption, method = self._adoption, method_of(self._adoption)
+        adoption = self._adoption
+        method = method_of(self._adoption)
         may_inherit = head_start.may_inherit(adoption)
         # If the skip list is full, further skipped jobs cannot be published, and a condition would hide them forever.
         if not (method or may_inherit) or (method == "condition" and len(skipped) >= MAX_SKIPPED):

@@ -45,7 +45,8 @@ MAX_RETURNED_JOBS: Final = 1000
 def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
     """Return the body of the trigger function that reserves and returns jobs. Call `table_checks.problems` first."""
     table = Table.of(adoption.adapter).for_new_rows()
-    names, columns = table.names(), saved_columns(conn, table)
+    names = table.names()
+    columns = saved_columns(conn, table)
     fragments = {
         f"{alias}_is_new": AND.join(
             _sql("is_new", alias=SQL(alias), column=identifier(column)) for column in table.identity()

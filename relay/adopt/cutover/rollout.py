@@ -39,7 +39,8 @@ class CutoverRollout:
         self._head_start = HeadStart(adoption, database)
         self._reservations = Reservations(adoption, poller.transfer.limits)
         self._delays = Delays(adoption)
-        self._throttle, self._throttle_connection = Throttle(adoption), database.connections
+        self._throttle = Throttle(adoption)
+        self._throttle_connection = database.connections
         self._state = State(MOVE_ALL)
         self._last_batch = Batch()
         self._slow_poll_s: float | None = None
@@ -114,7 +115,8 @@ class CutoverRollout:
 
     def _poll(self, conn: psycopg.Connection[Any], limit: int, ended: EndedDelays | None) -> Batch:
         """Poll the table. `ended` has the delays that this transaction has ended; those jobs are not throttled."""
-        mode, throttle = self._state.mode, self._throttle
+        mode = self._state.mode
+        throttle = self._throttle
         # Head starts and native workers can make any earlier row due again, so a scan floor could miss rows.
         may_return = ended is not None or self._head_start.on or throttle.rate or mode.share < 100
         generation = None if may_return else self._state.rollout_version

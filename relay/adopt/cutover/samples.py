@@ -37,9 +37,11 @@ def add_sample(database: Database, adoption: AdoptionSettings) -> None:
     if not database.query(statement("adopt/cutover/samples/is_due"), params):
         return
     note_table(database, adoption)
-    counts, (schema, table) = count_jobs(database, adoption), adoption.adapter.table
+    counts = count_jobs(database, adoption)
+    schema, table = adoption.adapter.table
     ((_, _, inserts),) = database.query(statement("adopt/cutover/throttle/counts"), {"schema": schema, "table": table})
-    due, scheduled = sum(count.due for count in counts), sum(count.scheduled for count in counts)
+    due = sum(count.due for count in counts)
+    scheduled = sum(count.scheduled for count in counts)
     native_counts = {
         "inserts": inserts,
         "reinserts": inserts_per_move(adoption),

@@ -96,7 +96,8 @@ def read_shapes(conn: psycopg.Connection[Any], library: Library, ctids: Sequence
     """Group the saved rows at `places` by their columns, the oldest first."""
     schema, table = library.table
     rows = conn.execute(statement("adopt/cutover/saved_rows/columns"), {"schema": schema, "table": table}).fetchall()
-    table_id, slots = rows[0][0] if rows else None, [Slot(*row[1:]) for row in rows]
+    table_id = rows[0][0] if rows else None
+    slots = [Slot(*row[1:]) for row in rows]
     shapes = []
     for keys, layout, shape_ctids in conn.execute(
         statement(f"{origin.topic}/shapes"), {"places": list(ctids)}
@@ -172,10 +173,8 @@ def _possible_renames(saved: Sequence[str], slots: Sequence[Slot]) -> set[tuple[
 def _match_by_name(saved: Sequence[str], slots: Sequence[Slot], *, is_other_table: bool) -> dict[str, str]:
     """Return an empty mapping if the names prove that no column was renamed. Raises `UnclearColumns` otherwise."""
     current_names = [slot.name for slot in slots if slot.name and (slot.name in saved or not slot.is_generated)]
-    missing_names, new_names = (
-        [name for name in saved if name not in current_names],
-        [name for name in current_names if name not in saved],
-    )
+    missing_names = [name for name in saved if name not in current_names]
+    new_names = [name for name in current_names if name not in saved]
     if missing_names and new_names:
         raise UnclearColumns(f"{', '.join(missing_names)} was dropped, or renamed to {' or '.join(new_names)}")
     # A rebuilt table may order its columns differently, so the order is compared only within the same table.

@@ -202,11 +202,9 @@ def read_status(
     warnings += head_start.delay_warnings(adoption) if is_running else []
     obstacles = reported_obstacles(database, adoption, skipped)
     warnings += [*(text for _, text in obstacles), *(fault.text() for fault in problems), *kind_warnings]
-    native, relay_counts, ramp = (
-        _sum_counts(counts),
-        count_messages(database, adoption),
-        read_ramp(database, adoption.name),
-    )
+    native = _sum_counts(counts)
+    relay_counts = count_messages(database, adoption)
+    ramp = read_ramp(database, adoption.name)
     if not is_running:
         native = native._replace(per_second=None)
     elif (per_second := inserts_per_second(database, adoption)) is not None:

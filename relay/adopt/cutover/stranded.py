@@ -72,7 +72,8 @@ def count_still_reserved(database: Database, name: str) -> int:
 
     Later jobs do not count, as some are always reserved while the application writes jobs.
     """
-    deadline, cutoff = time.monotonic() + MAX_WAIT_S, None
+    deadline = time.monotonic() + MAX_WAIT_S
+    cutoff = None
     while True:
         params = {"adoption": name, "at": None if cutoff is None else time_of(cutoff)}
         ((jobs, cutoff, has_ready_relay),) = database.query(statement("adopt/cutover/stranded/older"), params)

@@ -171,7 +171,8 @@ def _pages(
 
     Both are µs since 1970. Each row must begin with its time and id, from which the next page continues.
     """
-    after_us, after_id = start_us, 0
+    after_us = start_us
+    after_id = 0
     params = {**params, "until": time_of(end_us)}
     while page := database.query(
         statement(f"adopt/cutover/verify/{name}"), {**params, "at": time_of(after_us), "after": after_id}

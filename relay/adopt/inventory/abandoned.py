@@ -53,7 +53,8 @@ def is_small(conn: psycopg.Connection[Any], table: Table) -> bool:
 def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Abandoned | None:
     """Search a custom table for abandoned rows, which may need a full scan. Call `table_checks.check` first."""
     table = Table.of(adoption.adapter)
-    options, sql = table.options, table.sql
+    options = table.options
+    sql = table.sql
     conditions = sql.waiting_by_source()
     locks = {source: columns for source in conditions if (columns := _lock_columns(table, source))}
 

@@ -144,9 +144,11 @@ class BacklogWatch:
         self._adoption = mover.adoption
         self._report: dict[str, Any] = {}
         """The result of the last count. It is empty if that count failed, or the share is 0."""
-        self._counted_at, self._count_s = time.monotonic(), 0.0
+        self._counted_at = time.monotonic()
+        self._count_s = 0.0
         self._first_id: str | None = None
-        self._moved, self._round_seconds = mover.moved, dict(mover.round_seconds)
+        self._moved = mover.moved
+        self._round_seconds = dict(mover.round_seconds)
         self._first_seen_at: dict[str | None, float] = {}
         """The monotonic time at which a count first saw each row that has no timestamp, by id."""
         self._last_native_count: Backlog | None = None
@@ -154,7 +156,8 @@ class BacklogWatch:
         """The monotonic time at which a count last saw that native workers had taken a row."""
         self._abandoned: Abandoned | None = None
         self._excluded_rows: dict[str, int] | None = None
-        self._search_timer, self._excluded_timer = Interval(0.0), Interval(0.0)
+        self._search_timer = Interval(0.0)
+        self._excluded_timer = Interval(0.0)
 
     def count(self, database: Database) -> None:
         """Count again, and restart `timer`."""
@@ -178,7 +181,8 @@ class BacklogWatch:
             self._excluded_timer.restart(period_s(time.monotonic() - started, SEARCH_TIME_FRACTION))
 
     def _new_report(self, database: Database, share: int) -> dict[str, Any]:
-        adoption, has_workers = self._adoption, self._adoption.has_native_workers(share)
+        adoption = self._adoption
+        has_workers = self._adoption.has_native_workers(share)
         backlog = count_backlog(
             database,
             adoption,
@@ -217,7 +221,9 @@ class BacklogWatch:
 
     def _measure_polling(self, first_id: str | None, elapsed_s: float) -> Polling:
         """Return what the mover has done since the previous count."""
-        moved, totals, adapter = self._mover.moved, dict(self._mover.round_seconds), self._adoption.adapter
+        moved = self._mover.moved
+        totals = dict(self._mover.round_seconds)
+        adapter = self._adoption.adapter
         seconds = {outcome: total - self._round_seconds[outcome] for outcome, total in totals.items()}
         polling = Polling(
             rows_per_second=(moved - self._moved) / elapsed_s,
@@ -227,23 +233,28 @@ class BacklogWatch:
             lacks_index=isinstance(adapter, Table) and any(needed_indexes(adapter)),
             runs_triggers=isinstance(adapter, Table) and adapter.has_side_effects,
         )
-        self._first_id, self._moved, self._round_seconds = first_id, moved, totals
+        self._first_id = first_id
+        self._moved = moved
+        self._round_seconds = totals
         return polling
 
     def _search_abandoned(self, database: Database, share: int) -> None:
         if self._search_timer.is_due():
-            started, previously_abandoned = time.monotonic(), self._abandoned
+            started = time.monotonic()
+            previously_abandoned = self._abandoned
             with suppress(RelayError):
                 self._abandoned = search_table(find_abandoned, database, self._adoption, share)
             fraction = COUNT_TIME_FRACTION if self._abandoned else SEARCH_TIME_FRACTION
             self._search_timer.restart(period_s(time.monotonic() - started, fraction))
             if self._abandoned and not previously_abandoned:
-                name, reason = self._adoption.name, self._abandoned.text
+                name = self._adoption.name
+                reason = self._abandoned.text
                 log.warning("unfinished rows are not sent", code="rows_abandoned", adoption=name, reason=reason)
 
     def shown(self) -> dict[str, Any]:
         """Return the fields of the adoption's report. Any thread may call this."""
-        report, abandoned = self._report, self._abandoned
+        report = self._report
+        abandoned = self._abandoned
         counts = report and {**report, "count_age_seconds": round(time.monotonic() - self._counted_at, 3)}
         if self._native_row_left_at is not None:
             counts = {**counts, "workers_idle_seconds": round(time.monotonic() - self._native_row_left_at, 3)}
@@ -351,5 +362,6 @@ def _with_count(table: SourceTable, backlog: Backlog, problem: str | None) -> So
         table.oldest_seconds = max(backlog.oldest_seconds, (table.oldest_seconds or 0.0) if table.abandoned else 0.0)
     table.backlog = backlog.rows + table.abandoned_rows
     table.is_capped = backlog.is_capped or table.abandoned_rows >= MOST_COUNTED
-    table.count_age_seconds, table.problem = 0.0, problem
+    table.count_age_seconds = 0.0
+    table.problem = problem
     return table

@@ -312,7 +312,8 @@ def _set_percentiles(counts: Sequence[KindCount], jobs: Sequence[dict[str, Any]]
         if job["age"] is not None:
             ages[job["kind"], job["queue"]].append(float(job["age"]))
     for count in counts:
-        sorted_sizes, sorted_ages = sorted(sizes[count.kind, count.queue]), sorted(ages[count.kind, count.queue])
+        sorted_sizes = sorted(sizes[count.kind, count.queue])
+        sorted_ages = sorted(ages[count.kind, count.queue])
         count.sampled = len(sorted_sizes)
         if sorted_sizes:
             count.size_p50, count.size_p99 = _percentile(sorted_sizes, 0.5), _percentile(sorted_sizes, 0.99)

@@ -103,7 +103,8 @@ def _reason(table: Table, term: str) -> Composable:
 
 def _not_done(table: Table) -> Composable:
     """Return the condition that a row lacks the marks of `done`, in the columns that decide whether it waits."""
-    changes, state = table.options.changes, table.options.state
+    changes = table.options.changes
+    state = table.options.state
     terms = [term for term in _terms(table) if names_in(term) & changes.keys()]
     names = [name for name in changes if any(name in names_in(term) for term in terms)]
     # Beside a state or a time, other changes only reset a lock, an error or a counter.

@@ -124,7 +124,8 @@ class GoodJob(ActiveJobLibrary):
         return rules
 
     def names(self) -> Mapping[str, Composable]:
-        names, types = dict(super().names()), self.types()
+        names = dict(super().names())
+        types = self.types()
         names |= {
             column: sql.Identifier("j", column) if column in types else null for column, null in NEWER_COLUMNS.items()
         }

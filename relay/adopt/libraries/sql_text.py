@@ -131,11 +131,14 @@ def unwrapped(source: str) -> str:
 
 def split_at(source: str, *separators: str) -> list[tuple[str, str]]:
     """Split SQL at these top-level tokens. Returns each part after its separator, which is empty for the first."""
-    parts, separator, start = [], "", 0
+    parts = []
+    separator = ""
+    start = 0
     for match in top_level_tokens(source):
         if match[0].lower() in separators:
             parts.append((separator, source[start : match.start()].strip()))
-            separator, start = match[0].lower(), match.end()
+            separator = match[0].lower()
+            start = match.end()
     return [*parts, (separator, source[start:].strip())]
 
 
@@ -156,7 +159,9 @@ def conjunction(terms: Sequence[str]) -> str:
 
 def conjuncts(source: str) -> list[str]:
     """Split a condition at each top-level `and`. A condition with a top-level `or` is returned whole."""
-    terms, start, in_between = [], 0, False
+    terms = []
+    start = 0
+    in_between = False
     for match in top_level_tokens(source):
         if (word := match[0].lower()) not in ("and", "or", "between"):
             continue
@@ -203,7 +208,8 @@ def comparisons_in(source: str) -> list[str]:
 
 def is_one_expression(source: str) -> bool:
     """Return whether SQL text stays inside parentheses that are put around it. Its syntax is not checked further."""
-    depth, tokens = 0, code_tokens(source)
+    depth = 0
+    tokens = code_tokens(source)
     for lexeme in tokens:
         depth += (lexeme == "(") - (lexeme == ")")
         if depth < 0 or lexeme in (";", "'", '"'):

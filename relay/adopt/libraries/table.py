@@ -153,7 +153,8 @@ class Table(Library):
         return problems
 
     def _choose_order(self) -> None:
-        options, definition = self.options, self.definition
+        options = self.options
+        definition = self.definition
         if definition is None:
             return
         if options.key:
@@ -184,7 +185,8 @@ class Table(Library):
         """Like `Fragments.among_ids`, for a mover's locked jobs. See `sql/adopt/libraries/lookups.sql`."""
         if not self.key_columns:
             return self.sql.among_ids(ids)
-        sql, (*leading_columns, column) = self.sql, self.key_columns
+        sql = self.sql
+        *leading_columns, column = self.key_columns
         prefix = [part("equals", sql.id_element(name), column=identifier("t", name)) for name in leading_columns]
         return SQL(statement("adopt/libraries/lookups/among_table_ids")).format(
             jobs=identifier(*self.table),
@@ -221,7 +223,8 @@ class Table(Library):
             self.failing = None
 
     def leave_out_failing_rows(self, conn: psycopg.Connection[Any]) -> Mapping[str, str] | None:
-        previous_failures, unguarded_sql = self.failing, Fragments(self.options, self._types)
+        previous_failures = self.failing
+        unguarded_sql = Fragments(self.options, self._types)
         self.failing = failures = failing_rows.search(conn, identifier(*self.table), unguarded_sql, self.values())
         if previous_failures is not None and set(failures) <= set(previous_failures):
             return None
@@ -248,7 +251,8 @@ class Table(Library):
         return {column: self.sql.id_type(column) for column in self.sql.id_columns()}
 
     def time_column(self) -> TimeColumn | None:
-        options, column = self.options, self.options.run_at
+        options = self.options
+        column = self.options.run_at
         # A delayed job would not meet a condition such as `run_at <= now()`, so no relay would take it.
         is_in_condition = any(column in columns_of(condition) for condition in options.conditions)
         if not isinstance(column, str) or self._rounds_time or is_in_condition:
@@ -257,7 +261,8 @@ class Table(Library):
 
     def is_delay_precise(self) -> bool:
         """Return whether relays can recognize a delayed job by its timestamp alone, without a separate record."""
-        column, delay_column = self.time_column(), self.delay_column
+        column = self.time_column()
+        delay_column = self.delay_column
         return column is not None and delay_column is not None and column.name == delay_column.name
 
     def head_start_method(self) -> HeadStartMethod | None:
@@ -306,7 +311,8 @@ class Table(Library):
         return None
 
     def warnings(self) -> list[str]:
-        table, definition = ".".join(self.table), self.definition
+        table = ".".join(self.table)
+        definition = self.definition
         warnings = [
             f"column {name} of {table} is not sent: add it to headers or body, or list it in left_behind"
             for name in self.unused_columns()
@@ -326,7 +332,8 @@ class Table(Library):
         return warnings
 
     def cautions(self) -> list[str]:
-        options, definition = self.options, self.definition
+        options = self.options
+        definition = self.definition
         cautions = [] if options.running or options.locked_until else [UNLOCKED_DELIVERY]
         if definition and definition.notifying_triggers and options.changes and not options.notify:
             cautions.append("a trigger notifies your workers of new jobs, but not of jobs that go back: set notify")
@@ -353,7 +360,8 @@ class Table(Library):
 
     def names(self) -> Mapping[str, Composable]:
         failing = [row for row in self.failing or () if row.may_wait]
-        names, column = self.sql.names(), self.delay_column
+        names = self.sql.names()
+        column = self.delay_column
         is_noted: Composable = SQL("false")
         if column is not None:
             text = statement("adopt/cutover/delays/is_noted").rstrip()
@@ -383,7 +391,8 @@ class Table(Library):
 
     def _key_blocking_sql(self, key: Composable) -> Mapping[str, Composable]:
         """Return the SQL that lets a failing row block later jobs of its key, without evaluating its expressions."""
-        sql, keys = self.sql, {row.name: row.key for row in self.failing or () if row.may_wait and row.key is not None}
+        sql = self.sql
+        keys = {row.name: row.key for row in self.failing or () if row.may_wait and row.key is not None}
         is_failing: Composable = SQL("false")
         if keys:
             names = literal_array(list(keys))

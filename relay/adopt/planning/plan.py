@@ -278,7 +278,8 @@ class Planner:
 
     def free_name(self, text: str, also_taken: Collection[str] = ()) -> str:
         """Return a valid name like `text` that no configured sink or adoption has."""
-        stem, used_names = re.sub(r"[^a-z0-9_-]", "_", text.lower())[:55], {*self._names, *also_taken}
+        stem = re.sub(r"[^a-z0-9_-]", "_", text.lower())[:55]
+        used_names = {*self._names, *also_taken}
         names = (stem, *(f"{stem}-{n + 2}" for n in range(len(used_names))))
         return next(name for name in names if name not in used_names)
 
@@ -409,7 +410,8 @@ class Planner:
 
 def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: AdoptionSettings) -> None:
     """Add to `plan` the changes that a custom table's head start requires of the application."""
-    method, library = head_start.method_of(adoption), adoption.adapter
+    method = head_start.method_of(adoption)
+    library = adoption.adapter
     if method == "condition":
         plan.claim_condition = claim_condition.text_of(conn, adoption)
         alias = ", in which t is the table" if "t" in names_in(plan.claim_condition) else ""

@@ -129,7 +129,8 @@ class Backpressure:
         self._buffers: list[Buffer] = []
         self._claimed = defaultdict[str, RecentPeak](RecentPeak)
         self._added = 0
-        self._recount, self._count_pause = Interval(COUNT_INTERVAL_S), Interval(0.0)
+        self._recount = Interval(COUNT_INTERVAL_S)
+        self._count_pause = Interval(0.0)
 
     def add(self, batch: Batch) -> None:
         self._added += batch.moved + batch.copied
@@ -209,7 +210,8 @@ class Backpressure:
         return (is_filling or self._recount.is_due()) and self._count_pause.is_due()
 
     def _count(self, conn: psycopg.Connection[Any], *, with_parked: bool) -> None:
-        self._buffers, self._added = [Buffer(*row) for row in self._query(conn, "buffers")], 0
+        self._buffers = [Buffer(*row) for row in self._query(conn, "buffers")]
+        self._added = 0
         for buffer in self._buffers:
             self._claimed[buffer.sink].update(buffer.claimed)
         rows_read = sum(buffer.rows_read for buffer in self._buffers)

@@ -72,9 +72,11 @@ def plan_move(
 ) -> Move | SkippedJob:
     """Return the message that a job becomes, or the reason why the job is skipped. Nothing is written."""
     if isinstance(row, Job):
-        job, content = row, content_of(adoption, row)
+        job = row
+        content = content_of(adoption, row)
     elif mode.is_outbox and row.remains:
-        job, content = row.remains, row
+        job = row.remains
+        content = row
     else:
         return row
     if metadata.reason:

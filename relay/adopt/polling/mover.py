@@ -165,7 +165,8 @@ class Mover:
         return None
 
     def _run_batch(self, conn: psycopg.Connection[Any], state: State) -> Batch | None:
-        self.mode, self.knows_mode = state.mode, True
+        self.mode = state.mode
+        self.knows_mode = True
         capacity = 0 if state.is_paused else self._backpressure.remaining_capacity(conn, state.mode)
         mode = state.mode._replace(conflicting_sinks=self._backpressure.conflicting_sinks())
         return self.rollout.run_batch(conn, state._replace(mode=mode), capacity)

@@ -124,7 +124,8 @@ class Sleep:
         self._notified.clear()
 
     def note_move(self) -> None:
-        self._moved_at, self._was_notified = time.monotonic(), False
+        self._moved_at = time.monotonic()
+        self._was_notified = False
 
     def until_rows(self, seconds: float, poll_s: float) -> bool:
         """Sleep for up to `seconds`, after a poll that took `poll_s`. Return True if the process is stopping."""

@@ -97,7 +97,8 @@ class Poller:
             batch = self.transfer.move(conn, selection, mode, rehearse=self._rehearse)
         if blocks_keys and any(job.key is not None for job in batch.skipped):
             raise Overtaking(batch.skipped)
-        self.size.was_full, self._rehearse = batch.moved == limit, False
+        self.size.was_full = batch.moved == limit
+        self._rehearse = False
         return batch
 
     def isolate_refused_job(self, error: FinishRefused) -> str | None:

@@ -94,7 +94,8 @@ def read_rows(
 
 def jobs_of(adoption: AdoptionSettings, rows: Sequence[tuple[Any, ...]]) -> Iterator[Job | SkippedJob]:
     """Yield the jobs of `with_byte_limit`, whose rows start with the fields of `Job` and the body's size."""
-    field_count, body_index = len(Job._fields), Job._fields.index("body")
+    field_count = len(Job._fields)
+    body_index = Job._fields.index("body")
     is_full = False
     for row in rows:
         size = row[field_count]

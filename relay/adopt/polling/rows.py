@@ -71,7 +71,8 @@ def read_metadata(
             return {}
         return dict(conn.execute(library.statement(name), {**library.values(), "ids": ids}).fetchall())
 
-    message_ids, creation_times = by_id("message_ids"), by_id("created_at") if with_created_at else {}
+    message_ids = by_id("message_ids")
+    creation_times = by_id("created_at") if with_created_at else {}
     return {
         job_id: metadata_of(adoption, values[0], values[1], message_ids.get(job_id), creation_times.get(job_id))
         for job_id, values in rows
@@ -178,7 +179,8 @@ def save_statement(library: Library, columns: Sequence[Column], **overrides: Com
     """
     saved_row: Composable = SQL("null::json")
     if columns := [column for column in columns if column.is_written]:
-        names, texts = COMMA.join(column.label for column in columns), COMMA.join(column.text() for column in columns)
+        names = COMMA.join(column.label for column in columns)
+        texts = COMMA.join(column.text() for column in columns)
         layout = f"{columns[0].table_id}:{','.join(str(column.number) for column in columns)}"
         saved_row = SQL(statement("adopt/polling/rows/row")).format(
             names=names, texts=texts, finished_by=library.finishing_transaction(), layout=Literal(layout)

@@ -68,14 +68,16 @@ class ScanFloor:
             return None
         if (column, generation) != self._valid_for:
             self.forget()
-            self._valid_for, is_busy = (column, generation), True
+            self._valid_for = (column, generation)
+            is_busy = True
         if (is_busy or not self._is_cheap) and self._raise_timer.is_due():
             self._raise_floor(conn, table, column)
         return None if self._is_cheap or self._has_nulls else self._floor
 
     def _raise_floor(self, conn: psycopg.Connection[Any], table: Table, column: str) -> None:
         is_full_scan = self._floor is None or self._full_scan.is_due()
-        sql, definition = table.sql, table.definition
+        sql = table.sql
+        definition = table.definition
         latest: Composable = SQL("null")
         is_past: Composable = TRUE
         if sql.types[column] in TIMES:

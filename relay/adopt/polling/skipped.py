@@ -133,7 +133,8 @@ def skipped_rows(
 def _skip_reason(
     adoption: AdoptionSettings, limits: SinkLimits, row: dict[str, Any], metadata: RowMetadata | None
 ) -> str | None:
-    size, body = row["size"], row["body"]
+    size = row["size"]
+    body = row["body"]
     if metadata is not None and metadata.reason:
         return metadata.reason
     if problem := size_problem(adoption, size):
@@ -193,7 +194,8 @@ class SkipList:
 
     def add(self, jobs: Sequence[SkippedJob], *, is_outbox: bool = False) -> int:
         """Add and report skipped jobs until the list is full. Return the number of added jobs."""
-        previous_size, retry_after_s = len(self._jobs), OUTBOX_RETRY_AFTER_S if is_outbox else RETRY_AFTER_S
+        previous_size = len(self._jobs)
+        retry_after_s = OUTBOX_RETRY_AFTER_S if is_outbox else RETRY_AFTER_S
         if any(job.id in self._retried_ids for job in jobs):
             self._retried_ids.clear()
             self._retry_pause.restart()

@@ -163,13 +163,16 @@ class Transfer:
             _refuse_routes_to(conn, mode.conflicting_sinks, moves)
         if rehearse and moves:
             refused = self._unfinishable(conn, [move.job for move in moves])
-            skipped, moves = skipped + refused, _without(moves, refused)
+            skipped = skipped + refused
+            moves = _without(moves, refused)
         if sum(size for move in moves if (size := len(move.job.body)) > COMPRESSED_FROM_BYTES) > LZ4_FROM_BYTES:
             conn.execute(statement("adopt/polling/transfer/prefer_lz4"))
         if moves:
             refused = self._write_and_finish(conn, moves, mode)
-            skipped, moves = skipped + refused, _without(moves, refused)
-        reserved, body_bytes = sum(move.job.reserved for move in moves), sum(len(move.job.body) for move in moves)
+            skipped = skipped + refused
+            moves = _without(moves, refused)
+        reserved = sum(move.job.reserved for move in moves)
+        body_bytes = sum(len(move.job.body) for move in moves)
         return Batch(len(moves), reserved, skipped=skipped, body_bytes=body_bytes)
 
     def has_jobs(self, conn: psycopg.Connection[Any], skipped_ids: Sequence[str], mode: MoveMode) -> bool:
@@ -269,7 +272,8 @@ class Transfer:
         self, conn: psycopg.Connection[Any], moves: Sequence[Move], mode: MoveMode, final_clause: SQL
     ) -> psycopg.Cursor[Any]:
         """Insert the messages with a statement whose last part is `final_clause`."""
-        adoption, adapter = self.adoption, self.adoption.adapter
+        adoption = self.adoption
+        adapter = self.adoption.adapter
         # One JSON text is several times as quick to build as an array for each column.
         rows = [
             (
@@ -278,7 +282,8 @@ class Transfer:
             )
             for job, content, hex_id, created_at in moves
         ]  # fmt: skip
-        bodies, saves_rows = [move.content.body for move in moves], mode.may_return and not mode.shadow
+        bodies = [move.content.body for move in moves]
+        saves_rows = mode.may_return and not mode.shadow
         params = {
             "sink": adoption.sink,
             "rows": json.dumps(rows, ensure_ascii=False, check_circular=False),

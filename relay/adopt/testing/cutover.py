@@ -65,7 +65,8 @@ class CutoverContract(NativeSide):
         """Check that `fewest` to `most` of `jobs` new jobs move, although a native worker first claims all it can."""
         if (keys := self.give_head_start(url, conn, share)) is None:
             return
-        ids, other_ids = self.add(conn, jobs), self.add(conn, 8, kind=self.kinds[1])
+        ids = self.add(conn, jobs)
+        other_ids = self.add(conn, 8, kind=self.kinds[1])
         self.add(conn, 8, due_in=LATER_S)
         completed_ids = []
         while (claimed_id := self.claim(conn)) is not None:

@@ -190,7 +190,8 @@ def _unpark_more(conn: psycopg.Connection[Any], destination: Mapping[str, Any], 
     failures, _ = _lock_destination(conn, destination)
     if failures is None:
         return
-    name, works = destination["destination"], result.works or result.delivered > 0
+    name = destination["destination"]
+    works = result.works or result.delivered > 0
     doubled_count = min(2 * (result.delivered + result.untried), MAX_UNPARK_MESSAGES)
     if result.is_selective:
         # The destination accepts some messages and refuses others. After a claim without a delivery, only one message

@@ -41,11 +41,9 @@ class Pooling:
             probe: True if the circuit was open then.
             search: True if the claim was a search.
         """
-        outcomes, selective_scopes, unavailable = (
-            self._outcomes,
-            self._refusals.selective,
-            self._destinations.unavailable,
-        )
+        outcomes = self._outcomes
+        selective_scopes = self._refusals.selective
+        unavailable = self._destinations.unavailable
         if not (probe or selective_scopes or unavailable) and outcomes.count(DELIVERED) == len(outcomes):
             return
         self._find_scopes()
@@ -68,7 +66,8 @@ class Pooling:
         """Return the outcomes. The `Defer` of each message that belongs in a pool names that pool."""
         if not self._sent_positions:
             return self._outcomes
-        outcomes, selective_scopes = list(self._outcomes), self._refusals.selective
+        outcomes = list(self._outcomes)
+        selective_scopes = self._refusals.selective
         tracked_names = self._destinations.unavailable.keys() - POOLS
         for scope, positions in self._sent_positions.items():
             tried_positions = self._tried_positions(positions)

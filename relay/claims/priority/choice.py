@@ -44,7 +44,10 @@ class Choice:
     """
 
     def __init__(self, settings: SinkSettings, view: View, cache: ChoiceCache, shares: Shares, limit: int) -> None:
-        self.view, self.cache, self.shares, self.limit = view, cache, shares, limit
+        self.view = view
+        self.cache = cache
+        self.shares = shares
+        self.limit = limit
         self._is_ordered = settings.ordered
         self.quantum = max(limit // MAX_TURNS, 1) if limit == settings.batch_messages else 1
         """The number of messages that a group gets in one turn, if more groups wait than the claim has turns."""
@@ -64,7 +67,8 @@ class Choice:
         """
 
     def _fill(self) -> list[Candidate]:
-        capacity, queues = self.limit, {level: list[Candidate]() for level in self.levels}
+        capacity = self.limit
+        queues = {level: list[Candidate]() for level in self.levels}
         for level in self.levels[1:]:
             capacity -= self._serve(level, min(self.shares.guaranteed(level, self.limit), capacity), queues[level])
         for level in self.levels:
@@ -112,11 +116,13 @@ class Choice:
 
     def _take(self, level: int, quotas: dict[int, int], capacity: int, queue: list[Candidate], *, is_turn: bool) -> int:
         """Add the quota of each group to the `queue`, until `capacity` messages are added. Return their number."""
-        remaining, (candidates, first_ids) = capacity, self._read(level, quotas)
+        remaining = capacity
+        candidates, first_ids = self._read(level, quotas)
         for group, quota in quotas.items():
             if not remaining:
                 break
-            share, messages = (level, group), candidates[group][:remaining]
+            share = (level, group)
+            messages = candidates[group][:remaining]
             queue += messages
             self.view.skip_ids.update([message.id for message in messages])
             remaining -= len(messages)
@@ -150,7 +156,8 @@ class Choice:
     def _read(self, level: int, quotas: dict[int, int]) -> tuple[dict[int, list[Candidate]], dict[int, int]]:
         """Return the messages of each group, up to its quota, and the id of its very first message."""
         candidates: dict[int, list[Candidate]] = {group: [] for group in quotas}
-        view, lagging_keys = self.view, self.cache.lagging_keys[level]
+        view = self.view
+        lagging_keys = self.cache.lagging_keys[level]
         first_ids = {NO_GROUP: min(self.cache.ordinary.first_ids.values(), default=0)} if level == NORMAL else {}
         # Half of the choices first read only the keys that are not lagging. The parity of the bit count selects that
         # half, because it has no period. With simple alternation, a group that has a turn in every second choice would
@@ -166,7 +173,8 @@ class Choice:
                 messages = self.cache.ordinary.read(view, shortfalls.pop(NO_GROUP), skip_keys)
             if shortfalls:
                 indexed_messages, indexed_first_ids = self.cache.groups.read(view, level, shortfalls, skip_keys)
-                messages, first_ids = messages + indexed_messages, first_ids | indexed_first_ids
+                messages = messages + indexed_messages
+                first_ids = first_ids | indexed_first_ids
             for message in messages:
                 candidates[message.group].append(message)
             view = replace(view, skip_ids=view.skip_ids | {message.id for message in messages}) if skip_keys else view

@@ -81,7 +81,9 @@ class Groups:
         """Return each group's first eligible messages, up to its quota and excluding `skip_keys`. Also return the id of
         each group's first message, whether eligible or not.
         """
-        hints, min_watermark, horizon = self._hints[level], min(view.watermarks.after), view.watermarks.commit_horizon
+        hints = self._hints[level]
+        min_watermark = min(view.watermarks.after)
+        horizon = view.watermarks.commit_horizon
         params = {
             "level": level,
             "fair_groups": Ids(quotas),

@@ -41,7 +41,8 @@ class OrdinaryRows:
 
     def find(self, view: View) -> None:
         """Advance the cursors, and set `first_ids`."""
-        horizon, shards = view.watermarks.commit_horizon, range(len(self.cursors))
+        horizon = view.watermarks.commit_horizon
+        shards = range(len(self.cursors))
         self.cursors = list(map(max, self.cursors, view.watermarks.after))
         lagging_cursors = {(shard, False): self.cursors[shard] for shard in shards if self.cursors[shard] < horizon}
         after_ids = {

@@ -98,8 +98,10 @@ class Overtaking:
 
     def _candidates_within_limits(self, choice: Choice) -> Iterator[Candidate]:
         """Yield the chosen messages that fit within `MAX_SCAN_ROWS` and within this worker's share of the shards."""
-        cursors, max_ids = choice.cache.ordinary.cursors, dict[int, int]()
-        scanned_ids, max_shards = 0, max(len(cursors) // self._share.workers, 1)
+        cursors = choice.cache.ordinary.cursors
+        max_ids = dict[int, int]()
+        scanned_ids = 0
+        max_shards = max(len(cursors) // self._share.workers, 1)
         for message in choice.messages:
             cursor = cursors[message.shard] if message.shard < len(cursors) else 0
             scan_end = max_ids.get(message.shard, cursor)
@@ -109,14 +111,17 @@ class Overtaking:
             # shard by at most a tenth.
             is_cheap = scanned_ids <= MAX_SCAN_ROWS * len(cursors) or 10 * extra_ids <= scan_end - cursor
             if is_cheap and (message.shard in max_ids or len(max_ids) < max_shards):
-                scanned_ids, max_ids[message.shard] = scanned_ids + extra_ids, max(scan_end, message.id)
+                scanned_ids = scanned_ids + extra_ids
+                max_ids[message.shard] = max(scan_end, message.id)
                 yield message
 
     def _read_keys(
         self, conn: psycopg.Connection[Any], choice: Choice, levels: Mapping[int, Sequence[Candidate]]
     ) -> tuple[Chains, dict[int, int]]:
         """Return the first messages of the chosen keys, and the `Row.send_limit` of each message whose key is stuck."""
-        counts, max_id_by_key, max_id_by_shard = Counter[int](), dict[int, int](), dict[int, int]()
+        counts = Counter[int]()
+        max_id_by_key = dict[int, int]()
+        max_id_by_shard = dict[int, int]()
         keys_by_shard: defaultdict[int, set[int]] = defaultdict(set)
         for candidates in levels.values():
             for _, message_id, shard, key, _, _ in candidates:
@@ -126,7 +131,8 @@ class Overtaking:
                     keys_by_shard[shard].add(key)
                     max_id_by_shard[shard] = max(max_id_by_shard.get(shard, 0), message_id)
         # If the sink was resharded since this worker started, a shard may have no cursor and no watermark.
-        cursors, watermarks = dict(enumerate(choice.cache.ordinary.cursors)), choice.view.watermarks.after
+        cursors = dict(enumerate(choice.cache.ordinary.cursors))
+        watermarks = choice.view.watermarks.after
         params = {
             **self._chooser.bounds.params(),
             "sink": self._settings.name,

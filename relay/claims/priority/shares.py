@@ -90,7 +90,8 @@ class Shares:
         So the guarantees hold for each prefix of the sequence, wherever the byte limit cuts the claim. A level whose
         message is cut off keeps its credit, so that message soon comes first in a later claim.
         """
-        iterators, credit = {level: iter(queues[level]) for level in sorted(queues)}, list(self.credit)
+        iterators = {level: iter(queues[level]) for level in sorted(queues)}
+        credit = list(self.credit)
         while len(iterators) > 1:
             level = whose_turn(levels := list(iterators), credit)
             if (message := next(iterators[level], None)) is None:
@@ -110,7 +111,8 @@ class Shares:
         Args:
             lower_levels: the levels that waited behind a higher one.
         """
-        max_owed, sent_by_level = max(limit, MAX_OWED_MESSAGES), Counter([message.level for message in sent])
+        max_owed = max(limit, MAX_OWED_MESSAGES)
+        sent_by_level = Counter([message.level for message in sent])
         for level in lower_levels:
             credit = self.credit[level] + len(sent) * GUARANTEED_PERCENT - 100 * sent_by_level[level]
             # A level gets more than its guarantee if the higher levels have too few messages. Its credit then falls to

@@ -50,7 +50,8 @@ class ActionRunner:
     """
 
     def __init__(self, url: Callable[[], str], adoptions: Mapping[str, AdoptionSettings]) -> None:
-        self._url, self._adoptions = url, adoptions
+        self._url = url
+        self._adoptions = adoptions
         self._closing = threading.Event()
         self._lock = threading.Lock()
         self._threads: list[threading.Thread] = []

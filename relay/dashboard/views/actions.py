@@ -64,7 +64,8 @@ def show(visit: Visit, problem: str | None = None) -> Response:
 def count(visit: Visit) -> Response:
     """Count an action's targets and ask for a confirmation. With the parameter `now`, an action on one message
     that the form names is done at once, unless it cannot be undone."""
-    name, form = visit.params.get("action", ""), visit.params
+    name = visit.params.get("action", "")
+    form = visit.params
     if name not in KINDS:
         raise UsageError(f"expected one of these actions: {', '.join(KINDS)}")
     params = {key: form[key] for key in KINDS[name].filters if key in form}
@@ -85,7 +86,8 @@ def count(visit: Visit) -> Response:
 
 
 def confirm(visit: Visit) -> Response:
-    action, person = _id(visit), visit.person.name
+    action = _id(visit)
+    person = visit.person.name
     reason = one_line(cut(visit.params.get("reason", ""), MAX_REASON_LENGTH)) or None
     with _operator_connection(visit) as (database, runner):
         actions = read_actions(database, id=action)
@@ -144,7 +146,8 @@ def _requeued(visit: Visit, action: Row, database: BoundedDatabase) -> dict[str,
 
 @contextmanager
 def _operator_connection(visit: Visit) -> Iterator[tuple[BoundedDatabase, ActionRunner]]:
-    pool, runner = visit.site.operator, visit.site.runner
+    pool = visit.site.operator
+    runner = visit.site.runner
     if pool is None or runner is None:
         raise UsageError("this dashboard is read-only")
     with pool.borrow() as database:

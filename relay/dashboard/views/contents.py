@@ -22,7 +22,8 @@ from relay.runtime.terminal import shown
 
 MAX_PAYLOAD_BYTES: Final = {"text": 64 * 1024, "raw": 16 * 1024, "download": 2**20}
 """The maximum number of payload bytes to read, for each value of the parameter `show`."""
-FOLD_LINES, FOLD_CHARACTERS = 25, 2500
+FOLD_LINES = 25
+FOLD_CHARACTERS = 2500
 """A text of more than twice as many lines or characters is folded after this many."""
 WITHHELD: Final = "The body is binary, so masks cannot be applied to it. It is not shown."
 
@@ -62,7 +63,8 @@ def live_message(visit: Visit) -> Response:
 
 def _message(visit: Visit, page: int | None) -> Response:
     """Show the message with the URL's id: a dead message if `page` is None, else a pending one in that heap page."""
-    id, display_mode = lists.number(visit.request.path_params["id"]), visit.params.get("show")
+    id = lists.number(visit.request.path_params["id"])
+    display_mode = visit.params.get("show")
     if display_mode is not None and display_mode not in MAX_PAYLOAD_BYTES:
         raise UsageError(f"expected one of these for show: {', '.join(MAX_PAYLOAD_BYTES)}")
     if display_mode and visit.person.payloads == "none":
@@ -117,7 +119,8 @@ def _masks(visit: Visit) -> Sequence[str]:
 
 
 def _contents(visit: Visit, id: int, ctid: str | None, max_bytes: int) -> Panel[Contents]:
-    site, person = visit.site, visit.person
+    site = visit.site
+    person = visit.person
     try:
         with (site.operator or site.primary).borrow() as database:
             rows = database.query(

@@ -25,7 +25,8 @@ from relay.dashboard.views.system import relays_panel
 
 def cutovers(visit: Visit) -> Response:
     """Show every adoption that this configuration, a running relay or a cut-over names."""
-    relays, configured = relays_panel(visit), visit.site.settings.adopt
+    relays = relays_panel(visit)
+    configured = visit.site.settings.adopt
     states = cutovers_panel(visit)
     by_name = {state["adoption"]: state for state in states.value or ()}
     reported_names = {name for relay in relays.value or () for name in relay.adoptions}
@@ -36,7 +37,8 @@ def cutovers(visit: Visit) -> Response:
         if adoption := configured.get(name):
             metadata = {"library": adoption.library, "table": ".".join(adoption.adapter.table), "sink": adoption.sink}
         counts = visit.site.native_counts[name].latest() if name in configured else None
-        state, gates = by_name.get(name), None
+        state = by_name.get(name)
+        gates = None
         share = state["share"] if state and not state["finished_at"] else 0
         # Read from the primary, because a standby has neither its table statistics nor the relays' sessions.
         details: Panel[Any] = visit.panel(

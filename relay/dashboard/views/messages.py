@@ -23,7 +23,8 @@ GROUPS = 20
 
 
 def waiting(visit: Visit) -> Response:
-    stats, names = stats_panel(visit), _sink_names(visit)
+    stats = stats_panel(visit)
+    names = _sink_names(visit)
     # Store the defaults as parameters, so that the page's links and refreshes keep the same sink and state.
     visit.params = query = {"sink": names[0], "state": "due", **_longest_wait(visit), **visit.params}
     params = lists.live_filter(query)
@@ -88,11 +89,10 @@ def _page(visit: Visit, name: str, params: Mapping[str, Any]) -> dict[str, Any]:
 
     A page with an unfinished search does not refresh itself, because that would restart the search.
     """
-    earlier_matches, examined_rows = (
-        lists.found_before(visit.params, lists.ROWS),
-        lists.number(visit.params.get("looked", "0")),
-    )
-    after, rows = visit.params.get("after"), lists.ROWS - earlier_matches
+    earlier_matches = lists.found_before(visit.params, lists.ROWS)
+    examined_rows = lists.number(visit.params.get("looked", "0"))
+    after = visit.params.get("after")
+    rows = lists.ROWS - earlier_matches
     page = visit.panel(lambda database: lists.search(database, name, params, after, rows=rows))
     return {
         "page": page,
@@ -104,11 +104,13 @@ def _page(visit: Visit, name: str, params: Mapping[str, Any]) -> dict[str, Any]:
 
 def _with_jobs(visit: Visit, values: dict[str, Any]) -> dict[str, Any]:
     """Add `jobs` to the values of `_page`, if the user may see payloads: the queues, and on request the arguments."""
-    person, page = visit.person, values["page"].value
+    person = visit.person
+    page = values["page"].value
     jobs: Panel[dict[int, JobSummary]] = Panel()
     if person.payloads == "none" or not (page and page.rows):
         return values | {"jobs": jobs}
-    arguments, paths = "arguments" in visit.params, visit.site.config.masks if person.payloads == "masked" else ()
+    arguments = "arguments" in visit.params
+    paths = visit.site.config.masks if person.payloads == "masked" else ()
     jobs = visit.site.operator_reader().panel(
         lambda database: read_jobs(database, page.rows, paths, arguments=arguments)
     )

@@ -59,7 +59,8 @@ def overview(visit: Visit) -> Response:
 def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
     """Return the template values about the state of all sinks. The unavailable destinations are those of `sink`, or of
     all sinks if it is None."""
-    stats, sinks = stats_panel(visit), sinks_panel(visit)
+    stats = stats_panel(visit)
+    sinks = sinks_panel(visit)
     applied = {row["name"]: row for row in sinks.value or ()}
     params = {"sink": sink, "window": lists.WINDOW, "rows": lists.ROWS}
     return {

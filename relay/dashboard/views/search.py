@@ -18,8 +18,10 @@ ROWS = 20
 
 
 def results(visit: Visit) -> Response:
-    text, site = visit.params.get("q", ""), visit.site
-    terms, position = search.read_terms(text), search.read_position(visit.params.get("after"))
+    text = visit.params.get("q", "")
+    site = visit.site
+    terms = search.read_terms(text)
+    position = search.read_position(visit.params.get("after"))
     refusal = _header_refusal(visit, terms.header) if terms.header else None
     if refusal:
         terms = terms._replace(header=None, header_values=None)

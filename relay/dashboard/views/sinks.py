@@ -15,7 +15,8 @@ from relay.errors import UsageError
 
 
 def sink(visit: Visit) -> Response:
-    name, settings = visit.request.path_params["name"], visit.site.settings
+    name = visit.request.path_params["name"]
+    settings = visit.site.settings
     if not name.isprintable():
         raise UsageError("expected the name of a sink")
     values = backlog(visit, name)

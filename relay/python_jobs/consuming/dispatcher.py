@@ -72,8 +72,13 @@ class Dispatcher:
         shutdown: Shutdown,
         metrics: Metrics,
     ) -> None:
-        self._link, self._scheduler, self._feed, self._store = link, link.scheduler, feed, store
-        self._source, self._shutdown, self._metrics = source, shutdown, metrics
+        self._link = link
+        self._scheduler = link.scheduler
+        self._feed = feed
+        self._store = store
+        self._source = source
+        self._shutdown = shutdown
+        self._metrics = metrics
         self._settings = settings = link.shared.settings
         self.jobs = FetchedJobs(ordered=settings.ordered)
         self.start_at = 0.0
@@ -91,14 +96,16 @@ class Dispatcher:
 
     def forget(self) -> None:
         """Forget all jobs, because the source has released them to the broker."""
-        self.jobs, self.is_full = FetchedJobs(ordered=self._settings.ordered), False
+        self.jobs = FetchedJobs(ordered=self._settings.ordered)
+        self.is_full = False
         self._free_keys.clear()
 
     # Start.
 
     def dispatch(self) -> int:
         """Apply the next action to each ready job. Return the number of lanes that were passed to the scheduler."""
-        fetched_jobs, scheduled_lanes = self.jobs, 0
+        fetched_jobs = self.jobs
+        scheduled_lanes = 0
         if self.is_full and self._delays.allowance:
             self._free_memory()
         if time.monotonic() >= fetched_jobs.delayed_until:
@@ -132,7 +139,8 @@ class Dispatcher:
         """Release to the broker each job that is not `taken` and whose lease `is_leaving`. The next consumer then knows
         that the job never ran.
         """
-        fetched_jobs, kept_jobs = self.jobs, list[FetchedJob]()
+        fetched_jobs = self.jobs
+        kept_jobs = list[FetchedJob]()
         fetched_jobs.end_delays()
         while fetched_jobs.has_ready:
             for lane in fetched_jobs.take(lambda job: job.record.lease):
@@ -147,7 +155,8 @@ class Dispatcher:
         self.jobs.remove(lane)
 
     def _next_action(self, job: FetchedJob) -> tuple[Action, BrokerLease]:
-        record, key = job.record, job.key
+        record = job.record
+        key = job.key
         lease = record.lease
         if lease.is_ending or lease.is_lost() or self._shutdown.is_set():
             return Action.DROP, lease
@@ -159,7 +168,9 @@ class Dispatcher:
         return Action.DELAY if job.message.kind in self._delays.outages else Action.RUN, lease
 
     def _schedule(self, lease: BrokerLease, lanes: Sequence[Lane]) -> None:
-        jobs, now, is_stopping = [job for lane in lanes for job in lane], time.monotonic(), self._shutdown.is_set
+        jobs = [job for lane in lanes for job in lane]
+        now = time.monotonic()
+        is_stopping = self._shutdown.is_set
         cancellation = Cancellation(lease.is_lost, lambda: lease.is_ending or is_stopping())
         origin = Origin(time.time_ns() // 1000, None, cancellation, self._trace_context(jobs), now + START_WITHIN_S)
         origin.max_attempts = self._settings.max_attempts
@@ -196,7 +207,8 @@ class Dispatcher:
         (`is_urgent`). Both need the allowance. If the lane's key waits for an operator (`is_blocked`), the lane is set
         aside even without an allowance.
         """
-        first_job, now = lane[0], time.monotonic()
+        first_job = lane[0]
+        now = time.monotonic()
         first_job.delayed_since = min(first_job.delayed_since, now)
         if is_blocked or is_urgent or now >= first_job.delayed_since + MAX_DELAY_S:
             self._set_aside(
@@ -236,7 +248,8 @@ class Dispatcher:
 
     def take_over_long_jobs(self) -> None:
         """Ask the outbox to take over the jobs that have run too long. Only one such request is under way at a time."""
-        now, takeover_after_s = time.monotonic(), min(TAKEOVER_S, self._settings.lease / 3)
+        now = time.monotonic()
+        takeover_after_s = min(TAKEOVER_S, self._settings.lease / 3)
         if self._takeover is not None or now < self._take_over_at:
             return
         self._take_over_at = now + MIN_DELAY_S
@@ -289,7 +302,8 @@ class Dispatcher:
     def _handle_ended(self, jobs: Sequence[FetchedJob]) -> None:
         if calls := [job.call for job in jobs if job.call is not None]:
             self._metrics.took_calls(self._settings.name, calls)
-        delivered_jobs, taken_jobs = [], self.jobs.taken
+        delivered_jobs = []
+        taken_jobs = self.jobs.taken
         for job in jobs:
             if job not in taken_jobs:  # The job is from before a restart of this thread.
                 continue
@@ -320,7 +334,9 @@ class Dispatcher:
             self._store.store([job])
 
     def _record_successes(self, delivered_jobs: Sequence[FetchedJob]) -> None:
-        delays, fetched_jobs, successes = self._delays, self.jobs, len(delivered_jobs)
+        delays = self._delays
+        fetched_jobs = self.jobs
+        successes = len(delivered_jobs)
         delays.note_successes(job.message.kind for job in delivered_jobs)
         # A key with more than its share of the memory earns no allowance, or its whole backlog would be set aside.
         share = max(2 * self._settings.batch_messages // self._scheduler.slots(), 1)
@@ -353,7 +369,8 @@ class Dispatcher:
         self.jobs.remove(jobs)
 
     def _report(self, delivered_jobs: Sequence[FetchedJob]) -> None:
-        name, created_us = self._settings.name, [job.message.created_us for job in delivered_jobs]
+        name = self._settings.name
+        created_us = [job.message.created_us for job in delivered_jobs]
         self._metrics.count(name, {"delivered": len(delivered_jobs)}, created_us, time.time_ns() // 1000)
         self._link.note_delivery()
         if log.is_debug:

@@ -21,7 +21,9 @@ class FetchedJob(ScheduledJob):
     __slots__ = ("delayed_since", "is_set_aside", "key", "number", "record", "refusals")
 
     def __init__(self, record: Record, number: int, key: str | None) -> None:
-        self.message, self.record, self.number = record.message, record, number
+        self.message = record.message
+        self.record = record
+        self.number = number
         self.key = key
         """The message's key in an ordered sink; None in an unordered one."""
         self.delayed_since = math.inf
@@ -74,7 +76,8 @@ class FetchedJobs:
         a lane by itself. A key's first jobs share a lane as long as `action_of` returns the same value for them.
         """
         ready_jobs, self._ready_jobs = sorted(self._ready_jobs, key=attrgetter("number")), []
-        lanes, lane_by_key = [], dict[str, list[FetchedJob]]()
+        lanes = []
+        lane_by_key = dict[str, list[FetchedJob]]()
         for job in ready_jobs:
             if (key := job.key) is None:
                 lanes.append([job])

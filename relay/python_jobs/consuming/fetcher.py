@@ -61,7 +61,9 @@ class Fetcher:
         is_paused: Callable[[], bool],
         relay_id: str,
     ) -> None:
-        self._link, self._broker, self._shutdown = link, broker, shutdown
+        self._link = link
+        self._broker = broker
+        self._shutdown = shutdown
         self._is_paused = is_paused
         self._shared = shared = link.shared
         self._settings = settings = shared.settings
@@ -170,11 +172,14 @@ class Fetcher:
     # Fetch.
 
     def _fetch_limit(self) -> int:
-        settings, fetched_jobs, self._dispatcher.is_full = self._settings, self._dispatcher.jobs, False
+        settings = self._settings
+        fetched_jobs = self._dispatcher.jobs
+        self._dispatcher.is_full = False
         if fetched_jobs.has_ready or not (capacity := self._scheduler.fetch_capacity(self._feed)):
             return 0
         stuck_sizes = [len(job.message.data) for job in self._scheduler.stuck_jobs(self._feed)]
-        size, messages = fetched_jobs.size - sum(stuck_sizes), fetched_jobs.messages - len(stuck_sizes)
+        size = fetched_jobs.size - sum(stuck_sizes)
+        messages = fetched_jobs.messages - len(stuck_sizes)
         limit_by_bytes = -((size - MAX_BATCHES * settings.batch_bytes) // self._record_bytes)
         limit_by_memory = max(0, min(2 * settings.batch_messages - messages, limit_by_bytes))
         self._last_capacity, self._dispatcher.is_full = capacity, not limit_by_memory
@@ -207,7 +212,9 @@ class Fetcher:
     def _admit(self, records: Sequence[Record]) -> None:
         shadows: list[Record] = []
         unwanted_records: list[Record] = []
-        wanted_records, size, max_bytes = [], 0, self._settings.message_bytes
+        wanted_records = []
+        size = 0
+        max_bytes = self._settings.message_bytes
         for record in records:
             message = record.message
             size += len(message.data)
@@ -230,7 +237,8 @@ class Fetcher:
                 self._store.note_lease(lease)
 
     def _pass_over(self, records: Sequence[Record]) -> None:
-        heap, now = self._hidden_until, time.monotonic()
+        heap = self._hidden_until
+        now = time.monotonic()
         while heap and heap[0] <= now:
             heappop(heap)
         for until in self._source.pass_over(records):
@@ -241,7 +249,8 @@ class Fetcher:
             log.warning(text, code="messages_passed_over", sink=self.name, kind=records[0].message.kind)
 
     def _set_broker_error(self, problem: str | None) -> None:
-        problems, source = self._shared.source_problems, self._broker.config.name
+        problems = self._shared.source_problems
+        source = self._broker.config.name
         if problem is not None:
             if self not in problems:
                 self._reconnect_timer.restart()

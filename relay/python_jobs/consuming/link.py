@@ -32,9 +32,14 @@ class FetcherLink:
         claimer: Claimer,
         shutdown: Shutdown,
     ) -> None:
-        self._queue, self._feed, self._sender = queue, feed, sender
-        self._claimer, self._shutdown = claimer, shutdown
-        self.scheduler, self.shared, self.worker = scheduler, queue.shared, queue.worker
+        self._queue = queue
+        self._feed = feed
+        self._sender = sender
+        self._claimer = claimer
+        self._shutdown = shutdown
+        self.scheduler = scheduler
+        self.shared = queue.shared
+        self.worker = queue.worker
         self.ended = threading.Event()
         """Set once the fetcher has stopped."""
         self.on_delivered: Callable[[Collection[str]], None] = lambda kinds: None

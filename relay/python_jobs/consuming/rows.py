@@ -39,13 +39,16 @@ class ParamsBuilder:
 
     def row_of(self, job: FetchedJob, outcome: Outcome | None) -> dict[str, Any]:
         """Return the row of a job. `outcome` is None if the job has not ended."""
-        message, record = job.message, job.record
+        message = job.message
+        record = job.record
         (outcome,) = [None] if outcome is None or isinstance(outcome, Rewrite) else validate([outcome])
-        delay_s, max_attempts = 0.0, record.max_attempts
+        delay_s = 0.0
+        max_attempts = record.max_attempts
         if isinstance(outcome, Retry):
             backoff_s = 0.0 if outcome.has_own_backoff else random.random() * self._settings.backoff.base
             min_delay_s = backoff_s if outcome.counted else UNCOUNTED_RETRY_S
-            delay_s, max_attempts = max(outcome.after, min_delay_s), max_attempts or outcome.max_attempts
+            delay_s = max(outcome.after, min_delay_s)
+            max_attempts = max_attempts or outcome.max_attempts
         tracebacks = outcome if isinstance(outcome, Traced) else Traced()
         return {
             "message_id": message.message_id,

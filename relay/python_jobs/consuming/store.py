@@ -81,8 +81,12 @@ class Store:
     def __init__(
         self, database: Database, settings: SinkSettings, worker: str, metrics: Metrics, on_answer: Callable[[], None]
     ) -> None:
-        self._database, self._settings, self._metrics, self._on_answer = database, settings, metrics, on_answer
-        self._params_builder, self._claims = ParamsBuilder(settings), Takeovers(database, settings, worker)
+        self._database = database
+        self._settings = settings
+        self._metrics = metrics
+        self._on_answer = on_answer
+        self._params_builder = ParamsBuilder(settings)
+        self._claims = Takeovers(database, settings, worker)
         self._wake = threading.Event()
         self._takeovers: deque[Takeover] = deque()
         self._lanes_to_look_up: deque[Lane] = deque()
@@ -119,7 +123,8 @@ class Store:
     def may_wait(self, key: str, lease: BrokerLease) -> bool:
         """Return False if a key is known not to wait."""
         # Read the time first. The other thread sets it last, so the keys are at least as new as the time.
-        keys_read_at, keys = self._keys_read_at, self._waiting_keys
+        keys_read_at = self._keys_read_at
+        keys = self._waiting_keys
         return keys_read_at < lease.keys_since or keys is None or key in keys
 
     def note_lease(self, lease: BrokerLease) -> None:
@@ -145,7 +150,8 @@ class Store:
                 self.is_failing, pause_s = True, self._backoff.next()
             else:
                 self._backoff.reset()
-                self.is_failing, pause_s = False, 0.0
+                self.is_failing = False
+                pause_s = 0.0
         self._database.close()
 
     def _round(self) -> None:
@@ -178,7 +184,8 @@ class Store:
             statement("python_jobs/consuming/keys"), {"sink": self._settings.name, "rows": MAX_WAITING_KEYS}
         )
         self._waiting_keys = {key for (key,) in rows} if len(rows) < MAX_WAITING_KEYS else None
-        self._keys_read_at, self._wants_keys = started_at, False
+        self._keys_read_at = started_at
+        self._wants_keys = False
 
     def _note_keys(self, stored_jobs: Lane) -> None:
         if self._waiting_keys is not None:
@@ -247,7 +254,8 @@ class Store:
     def _write(self, jobs: Lane) -> None:
         if not jobs:
             return
-        started_at, rows = time.monotonic(), [self._params_builder.row_of(job, job.outcome) for job in jobs]
+        started_at = time.monotonic()
+        rows = [self._params_builder.row_of(job, job.outcome) for job in jobs]
         results = self._database.query(
             statement("python_jobs/consuming/store"), self._params_builder.store_params(rows)
         )
@@ -255,7 +263,8 @@ class Store:
         self._report(rows, [result for (result,) in results])
 
     def _report(self, rows: Sequence[dict[str, Any]], results: Sequence[str]) -> None:
-        name, counts = self._settings.name, Counter[str]()
+        name = self._settings.name
+        counts = Counter[str]()
         for row, result in zip(rows, results, strict=True):
             if result == "dead":
                 log_fields = {"message_id": str(row["message_id"]), "kind": row["kind"]}

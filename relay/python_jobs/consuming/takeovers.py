@@ -56,7 +56,8 @@ class Takeover:
         expires soon after that time, and another relay runs the jobs.
         """
         for call in self.calls.values():
-            lost, stopping = call.origin.cancellation.lost, call.origin.cancellation.stopping
+            lost = call.origin.cancellation.lost
+            stopping = call.origin.cancellation.stopping
             call.origin = replace(call.origin, cancellation=Cancellation(partial(self._is_lost, lost), stopping))
 
     def _is_lost(self, has_lost_record: Callable[[], bool]) -> bool:
@@ -76,7 +77,9 @@ class Takeovers:
     """Stores and claims the jobs of takeovers, for one thread. `worker` is the name of the claims' owner."""
 
     def __init__(self, database: Database, settings: SinkSettings, worker: str) -> None:
-        self._database, self._settings, self._worker = database, settings, worker
+        self._database = database
+        self._settings = settings
+        self._worker = worker
         self._params_builder = ParamsBuilder(settings)
 
     def claim(self, takeover: Takeover) -> None:
@@ -89,7 +92,9 @@ class Takeovers:
         takeover.requested_at = time.monotonic()
         if takeover.claim is not None:
             if not extend_claims(self._database, [takeover.claim.token], self._settings.lease):
-                takeover.claim, takeover.taken, takeover.has_failed = None, (), True
+                takeover.claim = None
+                takeover.taken = ()
+                takeover.has_failed = True
             return
         try:
             with suppress(_Unclaimable), self._database.transaction() as conn:
@@ -115,7 +120,8 @@ class Takeovers:
 
     def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> tuple[Claim, list[FetchedJob]]:
         """Return the claim, and the jobs in the order of its messages, which may differ from the order of `jobs`."""
-        settings, token = self._settings, uuid4()
+        settings = self._settings
+        token = uuid4()
         claim_params = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
         params = self._params_builder.find_params(jobs) | claim_params
         result_rows = conn.execute(statement("python_jobs/consuming/claim"), params, binary=True).fetchall()

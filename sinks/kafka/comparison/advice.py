@@ -148,7 +148,8 @@ def as_toml(changes: Changes) -> str | None:
 
 def _candidate_changes(options: KafkaOptions, code: str, pairs: Sequence[Pair], example: Pair) -> Iterator[Changes]:
     """Yield changes that may remove a difference, the smallest first."""
-    message, their_record = example.row.message, example.their_record
+    message = example.row.message
+    their_record = example.their_record
     if code == "topic":
         yield from ({"topic": template} for template in _templates(message, their_record.topic))
     elif options.envelope != "debezium":

@@ -95,7 +95,8 @@ class Pairing:
 
     def add(self, record: ConsumerRecord) -> None:
         """Consider a record as a candidate. The records of a partition must be added in offset order."""
-        candidate, signatures = (next(self._serial_numbers), record), list(_signatures(record))
+        candidate = (next(self._serial_numbers), record)
+        signatures = list(_signatures(record))
         if (topics := self._latest_us.get(_normalized_key(record.key))) is not None:
             topics[record.topic] = max(topics.get(record.topic, 0), record.created_us or 0)
             signatures += _field_signatures(record)
@@ -176,7 +177,8 @@ class Pairing:
             }
             for number, (signature, their_record) in candidates.items():
                 their_fields = set(_field_signatures(their_record))
-                shared_count, min_count = len(our_fields & their_fields), min(len(our_fields), len(their_fields))
+                shared_count = len(our_fields & their_fields)
+                min_count = min(len(our_fields), len(their_fields))
                 is_close = (
                     2 * shared_count >= min_count
                     and self._signature_counts[signature] == 1
@@ -227,7 +229,8 @@ def _signatures(record: ConsumerRecord, known_ids: Sequence[str] = ()) -> Iterat
     ]
     objects += [{name: text.decode(errors="replace")} for name, text in record.headers if text]
     ids = {*known_ids, *(str(value) for fields in objects for name, value in fields.items() if ID_NAME.fullmatch(name))}
-    key, values = _normalized_key(record.key), {_canonical_json(without_nulls(layer)) for layer in layers}
+    key = _normalized_key(record.key)
+    values = {_canonical_json(without_nulls(layer)) for layer in layers}
     yield from ((0, record.topic, event_id, key, value) for event_id in ids for value in values)
     yield from ((1, event_id, value) for event_id in ids for value in values if len(value) >= DISTINCT_LENGTH)
     yield from ((2, event_id) for event_id in ids if len(event_id) >= DISTINCT_LENGTH)

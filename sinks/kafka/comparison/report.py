@@ -105,7 +105,8 @@ def compare(
     with_values: bool,
 ) -> Comparison:
     """Implement `Comparable.compare` for Kafka."""
-    result, samples = Comparison(), []
+    result = Comparison()
+    samples = []
     rejections: list[tuple[SampleRow, str]] = []
     for row in rows:
         try:
@@ -182,7 +183,8 @@ def _add_missing(result: Comparison, search: Search, sink: SinkModel) -> None:
         if search.pairs and difference.code != "resend":
             difference.names = [cause] if cause == "unsent" else kinds if len(kinds) <= MAX_NAMES else []
         if cause == "no_topic":
-            difference.ours, difference.theirs = sink.consumer_record(rows[0].message).topic, "(not found)"
+            difference.ours = sink.consumer_record(rows[0].message).topic
+            difference.theirs = "(not found)"
         result.differences.append(difference)
 
 
@@ -190,7 +192,8 @@ def _order_checks(pairs: Sequence[Pair]) -> Iterator[tuple[Pair, bool]]:
     """Yield each pair whose key has a previous record, and whether the relay could swap the two records."""
     by_key: defaultdict[Any, list[tuple[Pair, Position]]] = defaultdict(list)
     for pair in sorted(pairs, key=lambda pair: pair.first_offset or 0):
-        record, position = pair.their_record, pair.row.position
+        record = pair.their_record
+        position = pair.row.position
         if record.key and position and pair.first_offset is not None:
             by_key[record.topic, record.partition, record.key, position.group].append((pair, position))
     for records in by_key.values():
@@ -205,19 +208,16 @@ def _timestamp_differences(sink: SinkModel, pairs: Sequence[Pair]) -> Iterator[D
         abs(time_us - message.created_us) < 1000 or any(columns_with(message, str(time_us // 1000)))
         for message, time_us in times
     )
-    setting, description = None, None
+    setting = None
+    description = None
     if sink.options.timestamp == "sent" and uses_row_time:
-        setting, description = (
-            'timestamp = "written"',
-            "the producer takes it from the row, and the relay from the send",
-        )
+        setting = 'timestamp = "written"'
+        description = "the producer takes it from the row, and the relay from the send"
     elif min(delays, default=0) < -CLOCK_SKEW_US:
         description = "the producer's timestamps can be over a minute older than their rows"
     elif sink.options.timestamp == "written" and max(delays, default=0) > CLOCK_SKEW_US:
-        setting, description = (
-            'timestamp = "sent"',
-            "the producer's timestamps can be over a minute later than their rows",
-        )
+        setting = 'timestamp = "sent"'
+        description = "the producer's timestamps can be over a minute later than their rows"
     if description:
         yield Difference("timestamp", description, len(times), pairs[0].row.id, setting=setting)
 
@@ -233,7 +233,8 @@ def _part_differences(sink: SinkModel, pairs: Sequence[Pair], *, with_values: bo
                 for code in _value_codes(pair) if part == "value" else [part]:
                     groups[code].append(pair)
         for code, unequal_pairs in sorted(groups.items()):
-            difference, example = _describe_difference(code, unequal_pairs), unequal_pairs[0]
+            difference = _describe_difference(code, unequal_pairs)
+            example = unequal_pairs[0]
             if not difference.is_accepted:
                 changes = changes_for(sink, part, pairs, example)
                 difference.setting = as_toml(changes)
@@ -256,7 +257,8 @@ def _value_codes(pair: Pair) -> list[str]:
     """Return the narrowest codes that cover the difference of the values."""
     if not (pair.our_record.value and pair.their_record.value):
         return ["value"]
-    our_value, their_value = meaning(pair.our_record.value), meaning(pair.their_record.value)
+    our_value = meaning(pair.our_record.value)
+    their_value = meaning(pair.their_record.value)
     if our_value == their_value:
         return ["formatting"]
     if without_nulls(our_value) == without_nulls(their_value):
@@ -318,7 +320,8 @@ def _partition_differences(
     ]
     if not mismatches:
         return
-    key_count, (example, partition) = len({pair.their_record.key for pair, _ in mismatches}), mismatches[0]
+    key_count = len({pair.their_record.key for pair, _ in mismatches})
+    example, partition = mismatches[0]
     description = (
         f"{key_count:,} of {len({pair.their_record.key for pair in pairs}):,} keys would change their partition"
     )

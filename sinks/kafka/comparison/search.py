@@ -31,7 +31,9 @@ class Search:
     def __init__(
         self, reader: TopicReader, samples: Sequence[tuple[SampleRow, ConsumerRecord]], max_records: int
     ) -> None:
-        self._reader, self._samples, self._max_records = reader, samples, max_records
+        self._reader = reader
+        self._samples = samples
+        self._max_records = max_records
         self._pairing = Pairing(samples)
         self.partitions = reader.partition_counts()
         self.pairs: list[Pair] = []
@@ -134,7 +136,9 @@ class Search:
         last_position = max((pair.row.position for pair in self.pairs if pair.row.position), default=None)
         paired_kinds = {pair.row.message.kind for pair in self.pairs}
         for row, record in self.missing():
-            topic, rank, created_us = record.topic, age_ranks[id(row)], row.message.created_us
+            topic = record.topic
+            rank = age_ranks[id(row)]
+            created_us = row.message.created_us
             if topic not in self.partitions:
                 yield row, "no_topic"
                 continue

@@ -41,7 +41,8 @@ class AvroCodec:
         """Return a codec whose union is narrowed to the record `name`. That union is the schema itself, or one of its
         fields. If the schema is a record called `name`, return this codec.
         """
-        root, fields = self._root, _fields(self._root)
+        root = self._root
+        fields = _fields(self._root)
         if isinstance(root, dict) and root["type"] == "record" and values.is_called(root["name"], name):
             return self
         roots = list(_narrowed_unions(root, name)) + [
@@ -127,7 +128,9 @@ class _Conversion:
     def _convert_record(self, schema: Type, value: Any) -> dict[str, Any]:
         if not isinstance(value, dict):
             raise wrong_type("an object", value)
-        record, used_keys, ambiguous = {}, set(), None
+        record = {}
+        used_keys = set()
+        ambiguous = None
         for field in schema["fields"]:
             if (key := _key_of(field, value)) is None:
                 record[field["name"]] = _missing_value(field)
@@ -240,7 +243,8 @@ def _accepted_keys(schema: Type, value: dict[str, Any]) -> set[str]:
 
 def _missing_value(field: dict[str, Any]) -> Any:
     """Return the value of a field that the payload leaves out. Raises `Mismatch` if it has none."""
-    schema, problem = field["type"], "the schema has no default"
+    schema = field["type"]
+    problem = "the schema has no default"
     if "default" in field:
         try:
             return _convert_default(schema, field["default"])
@@ -318,7 +322,8 @@ def _convert_logical(schema: Type, value: Any) -> int | bytes | str | None:
     """Convert a JSON value of an Avro logical type, such as a decimal or a timestamp, to the underlying type. Return
     None if there is no conversion for it, so that the caller treats it as the underlying type. Raises `Mismatch`.
     """
-    kind, logical = schema["type"], str(schema["logicalType"])
+    kind = schema["type"]
+    logical = str(schema["logicalType"])
     if logical == "decimal" and kind in {"bytes", "fixed"}:
         return _convert_decimal(schema, value)
     if logical == "big-decimal" and kind == "bytes" and type(values.unquoted(value)) in (int, Decimal):
@@ -353,7 +358,9 @@ def _convert_decimal(schema: Type, value: Any) -> bytes | None:
     """Return the bytes of a `decimal`. If the type is invalid, Avro takes it for plain bytes. Return None then, or
     raise `Mismatch` if the value looks like a number, because `"1990"` is base64 too.
     """
-    precision, scale, size = schema.get("precision"), schema.get("scale", 0), schema.get("size", 0)
+    precision = schema.get("precision")
+    scale = schema.get("scale", 0)
+    size = schema.get("size", 0)
     max_precision = math.floor(math.log10(2) * (8 * size - 1)) if schema["type"] == "fixed" else math.inf
     if not (
         type(precision) is int and type(scale) is int and 0 <= scale <= precision and 0 < precision <= max_precision

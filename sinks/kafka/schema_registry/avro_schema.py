@@ -104,7 +104,8 @@ def writer_schema(root: Any) -> Any:
     def simplify(schema: Any) -> Any:
         if isinstance(schema, list):
             return [simplify(branch) for branch in schema]
-        kind, name = schema["type"], writer_name(schema)
+        kind = schema["type"]
+        name = writer_name(schema)
         if kind in _CHILD_KEYS:
             return {"type": kind, _CHILD_KEYS[kind]: simplify(schema[_CHILD_KEYS[kind]])}
         if kind in _PRIMITIVES or name in defined_names:

@@ -189,11 +189,9 @@ class RecordEncoder:
         subject = subjects.template.render(message, self._sink)
         if not _is_subject(subject):
             raise subjects.template.refusal(subject, EXPECTED_SUBJECT)
-        cache_key, record_name, is_key = (
-            (subject, subjects.version),
-            subjects.record_name(message),
-            subjects is self._key_subjects,
-        )
+        cache_key = (subject, subjects.version)
+        record_name = subjects.record_name(message)
+        is_key = subjects is self._key_subjects
         try:
             cached_schema = self._cache.get(cache_key)
             if cached_schema is None or cached_schema.refresh_at <= time.monotonic():
@@ -258,7 +256,8 @@ class RecordEncoder:
         if rules is not None and (rules.domain_rules or rules.encoding_rules):
             # Such a rule may encrypt a field, which must not be sent in the clear.
             raise SchemaUnavailable("the schema has data contract rules, which the relay does not run")
-        registration, cached_schema = resolved.registered, self._cache.get((subject, version))
+        registration = resolved.registered
+        cached_schema = self._cache.get((subject, version))
         codec = (
             cached_schema.codec
             if cached_schema is not None and cached_schema.schema_id == registration.schema_id

@@ -50,7 +50,8 @@ class ProtobufCodec:
 
     def _select(self, name: str) -> None:
         self._class = self._class_of(name)
-        fields, indexes = self._class.DESCRIPTOR.fields, self._indexes[name]
+        fields = self._class.DESCRIPTOR.fields
+        indexes = self._indexes[name]
         self.sole_field: str | None = fields[0].name if len(fields) == 1 else None
         # The wire format has the number of indexes and then each one, but a single zero for the first message.
         numbers = indexes if indexes == (0,) else (len(indexes), *indexes)
@@ -70,7 +71,8 @@ class ProtobufCodec:
         return codec
 
     def encode(self, text: bytes) -> bytes:
-        message, value = self._class(), values.parse(text)
+        message = self._class()
+        value = values.parse(text)
         name = message.DESCRIPTOR.full_name
         try:
             self._fill(message, value)
@@ -106,7 +108,8 @@ class ProtobufCodec:
             return
         if not isinstance(value, dict):
             raise wrong_type("an object", value)
-        descriptor, filled_slots = message.DESCRIPTOR, set()
+        descriptor = message.DESCRIPTOR
+        filled_slots = set()
         for name, item in value.items():
             field = _find_field(descriptor, name)
             if field is None:
@@ -229,7 +232,8 @@ def _accepts_null(field: Any) -> bool:
 
 def _contained_types(descriptor: Any) -> set[str]:
     """Return the full names of a message type and of all that its fields contain, at any depth."""
-    names, stack = set(), [descriptor]
+    names = set()
+    stack = [descriptor]
     while stack:
         if (message_type := stack.pop()).full_name not in names:
             names.add(message_type.full_name)

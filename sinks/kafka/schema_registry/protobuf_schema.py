@@ -54,7 +54,8 @@ def read(resolved: ResolvedSchema) -> tuple[Any, dict[str, tuple[int, ...]]]:
 def _messages(messages: Any, scope: str, parent_indexes: tuple[int, ...]) -> Iterator[tuple[str, tuple[int, ...], Any]]:
     """Yield the full name, indexes and `DescriptorProto` of each message, and then those of its nested messages."""
     for index, message in enumerate(messages):
-        name, indexes = f"{scope}.{message.name}".removeprefix("."), (*parent_indexes, index)
+        name = f"{scope}.{message.name}".removeprefix(".")
+        indexes = (*parent_indexes, index)
         yield name, indexes, message
         yield from _messages(message.nested_type, name, indexes)
 

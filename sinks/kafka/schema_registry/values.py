@@ -201,7 +201,8 @@ def scaled(value: Any) -> tuple[bytes, int]:
 
 def varint(number: int) -> bytes:
     """Return a number that is not negative in the zigzag encoding of Avro's `long` and Protobuf's `sint64`."""
-    rest, data = 2 * number, bytearray()
+    rest = 2 * number
+    data = bytearray()
     while rest > 127:
         rest, low = divmod(rest, 128)
         data.append(128 + low)

@@ -61,7 +61,8 @@ def form_of(annotation: Any) -> str | None:
 
 
 def _build_codec(annotation: Any, scope: Scope) -> Codec:
-    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    origin = get_origin(annotation) or annotation
+    arguments = get_args(annotation)
     if origin is Literal:
         return LiteralValue(arguments)
     arg_codecs = [codec_of(argument, scope) for argument in arguments]

@@ -31,7 +31,8 @@ class Mismatch(Exception):
 
     def __init__(self, problem: str, *, is_other_version: bool = False, is_refusal: bool = False) -> None:
         super().__init__(problem)
-        self.is_other_version, self.is_refusal = is_other_version, is_refusal
+        self.is_other_version = is_other_version
+        self.is_refusal = is_refusal
         self.path = ""
 
 

@@ -153,7 +153,8 @@ def _key_paths(raw: Any, prefix: _Path = ()) -> Iterator[_Path]:
 
 def _without_key(raw: Any, path: _Path) -> Any:
     """Return parsed JSON without the key at this path."""
-    copy, step = raw.copy(), path[0]
+    copy = raw.copy()
+    step = path[0]
     if path[1:]:
         copy[step] = _without_key(raw[step], path[1:])
     else:

@@ -21,7 +21,8 @@ if sys.version_info >= (3, 14):
     signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
     annotations_of = partial(inspect.get_annotations, format=Format.FORWARDREF)
 else:
-    signature_of, annotations_of = inspect.signature, inspect.get_annotations
+    signature_of = inspect.signature
+    annotations_of = inspect.get_annotations
 
 
 @dataclass(frozen=True)

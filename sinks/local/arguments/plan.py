@@ -140,7 +140,8 @@ def header_of(arguments: Mapping[str, Any], *, is_typed: bool) -> str:
     """
     entries = []
     for name, value in arguments.items():
-        quoted_name, notes = quote(name, safe=""), [""] * is_typed + unset_notes(value)
+        quoted_name = quote(name, safe="")
+        notes = [""] * is_typed + unset_notes(value)
         entries += [quoted_name, *(f"{quoted_name}:{note}" for note in notes)]
     return ",".join(entries)
 

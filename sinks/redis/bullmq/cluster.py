@@ -92,7 +92,8 @@ class ClusterQueues(ClusterServers):
         calls: defaultdict[tuple[int, str], list[int]] = defaultdict(list)
         last_call_by_key: dict[str, tuple[int, str]] = {}
         for position, job in jobs.items():
-            call, key = (0, job.queue), batch.messages[position].key
+            call = (0, job.queue)
+            key = batch.messages[position].key
             if self._config.ordered and key is not None:
                 round_number, queue = last_call_by_key.get(key, call)
                 call = last_call_by_key[key] = round_number + (queue != job.queue), job.queue
@@ -106,7 +107,8 @@ class ClusterQueues(ClusterServers):
 
     def _add_to_queue(self, jobs: Mapping[int, EncodedJob], key: str, add: AddJobs) -> SinkUnavailable | None:
         """Add jobs of the queue that has the Redis key `key`. Return the error if the call failed."""
-        slot, wait_replicas = slot_of(key), self._config.options.wait_replicas
+        slot = slot_of(key)
+        wait_replicas = self._config.options.wait_replicas
         try:
             add(
                 jobs,

@@ -58,7 +58,8 @@ class BullMqTracker(Tracker):
     loses_jobs = True
 
     def __init__(self, read: Callable[[str, bytes], Any], key: Callable[[str, str], str]) -> None:
-        self._read, self._key = read, key
+        self._read = read
+        self._key = key
 
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
         return [_RESULTS[state] for state in self._states(destination, jobs)]
@@ -72,7 +73,8 @@ class BullMqTracker(Tracker):
 
     def _run_in_pages(self, script: str, queue: str, part: str, jobs: Sequence[SentJob]) -> Iterator[Any]:
         """Run a script on each page of the jobs, and yield its replies. `part` names the queue's key to pass."""
-        key, ids = self._key(queue, part), [job.position for job in jobs]
+        key = self._key(queue, part)
+        ids = [job.position for job in jobs]
         for start in range(0, len(ids), PAGE_SIZE):
             yield self._read(
                 key, request("EVAL", script, 1, key, self._key(queue, ""), *ids[start : start + PAGE_SIZE])

@@ -45,7 +45,8 @@ class MainThread:
             signals: the signals whose handlers stay the relay's.
             wake: makes the main thread call `run_pending` soon.
         """
-        self._wake, self._signals = wake, signals
+        self._wake = wake
+        self._signals = signals
         try:
             yield
         finally:

@@ -36,14 +36,16 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         """
         # Ignore earlier successes, because the contract treats a batch that fails completely as an outage.
         self._failure_classifier.recent_from = time.monotonic()
-        cancellation, checks = batch.cancellation, count()
+        cancellation = batch.cancellation
+        checks = count()
         # Make the first request even during a shutdown, as a sink that sends whole batches does.
         if self.capacity().messages > 1:
             cancellation = Cancellation(batch.lost, lambda: next(checks) > 0 and batch.stopping())
         jobs = jobs_of(
             self, batch.messages, Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)
         )
-        is_due, remaining_jobs = threading.Event(), len(jobs)
+        is_due = threading.Event()
+        remaining_jobs = len(jobs)
         scheduler = Scheduler(
             lambda: self, self._failure_classifier, max(remaining_jobs, self.capacity().calls), math.inf
         )

@@ -65,7 +65,8 @@ class FailureClassifier:
 
     def accepted(self, recent: RecentCalls, started: float, now: float) -> None:
         """Note that a destination has accepted a message of the call that began at `started`."""
-        recent.accepted_end, recent.failures = now, 0
+        recent.accepted_end = now
+        recent.failures = 0
         if started > recent.accepted_start:
             recent.accepted_start = started
             self._accepted_start = max(self._accepted_start, started)
@@ -82,7 +83,8 @@ class FailureClassifier:
         return result
 
     def _resolve(self, failure: AmbiguousFailure, message_id: int, recent: RecentCalls, started: float) -> Outcome:
-        now, previous_failure = time.monotonic(), self._failures.get(message_id)
+        now = time.monotonic()
+        previous_failure = self._failures.get(message_id)
         is_singled_out = previous_failure is not None and recent.accepted_start > previous_failure.last
         is_down = recent.failures >= FAILURES_IN_A_ROW or recent.accepted_end < max(
             started - RECENT_S, self.recent_from

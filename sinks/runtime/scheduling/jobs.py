@@ -118,7 +118,8 @@ def link_lanes(sink: Sink, jobs: Sequence[ScheduledJob], *, ordered: bool) -> Se
     """Put each job behind the one that it must follow, and return the first job of each lane."""
     if not ordered and not (isinstance(sink, Concurrent) and type(sink).lane is not Concurrent.lane):
         return jobs
-    heads, tails = [], dict[str, ScheduledJob]()
+    heads = []
+    tails = dict[str, ScheduledJob]()
     for job in jobs:
         name = job.message.key if ordered else _lane_of(cast(Concurrent, sink), job)
         if name in tails:

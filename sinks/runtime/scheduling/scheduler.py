@@ -58,7 +58,8 @@ class _DeliveryRate:
 
     def add(self, messages: int, seconds: float, now: float) -> None:
         weight = messages if seconds < PREFETCH_S else messages * PREFETCH_S / seconds
-        self._count, self._added_at = self._count * math.exp((self._added_at - now) / PREFETCH_S) + weight, now
+        self._count = self._count * math.exp((self._added_at - now) / PREFETCH_S) + weight
+        self._added_at = now
 
     def count(self, now: float) -> int:
         return int(self._count * math.exp((self._added_at - now) / PREFETCH_S))
@@ -102,7 +103,8 @@ class _Destination:
 
     def adapt_byte_limit(self, call: ScheduledCall, *, is_accepted: bool) -> None:
         """Adapt `byte_limit` to a call that has just ended. On a narrow link, concurrent calls can all time out."""
-        recent, is_slow = self.recent, call.ended - call.started > self.capacity.timeout_s / 2
+        recent = self.recent
+        is_slow = call.ended - call.started > self.capacity.timeout_s / 2
         if is_accepted:
             recent.byte_limit += call.size / (50 if is_slow else 4)
             if recent.is_limit_tentative:
@@ -256,7 +258,8 @@ class Scheduler:
                 if not destination.capacity.has_contention and destination.capacity != (
                     capacity := self._capacity(destination.name)
                 ):
-                    destination.capacity, self._startable[destination] = capacity, None
+                    destination.capacity = capacity
+                    self._startable[destination] = None
                 if destination.ambiguous_calls and now >= destination.ambiguous_calls[0].ended + RECENT_S:
                     self._close_ambiguous(destination)
                 if destination.is_halted or (
@@ -293,8 +296,11 @@ class Scheduler:
             self._release_followers(job, None)
             if job in job.feed.ended:
                 job.feed.ended.remove(job)
-            job.feed, job.origin, job.message = feed, origin, message
-            call.origin, call.messages = origin, [message]
+            job.feed = feed
+            job.origin = origin
+            job.message = message
+            call.origin = origin
+            call.messages = [message]
             if call not in self._calls:
                 feed.return_now(job)
         feed.on_due()
@@ -366,7 +372,8 @@ class Scheduler:
         due_feeds = []
         for feed in self._feeds:
             if feed.wants_capacity and ((has_free_slot and not feed.ended) or self._has_turn(feed)):
-                feed.wants_capacity, feed.collect_at = False, 0.0
+                feed.wants_capacity = False
+                feed.collect_at = 0.0
             if feed is not besides and (due_at := feed.due_at()) < feed.announced:
                 feed.announced = due_at
                 due_feeds.append(feed)
@@ -434,7 +441,10 @@ class Scheduler:
         job = destination.waiting.popleft()
         job.feed.waiting -= 1
         self._last_served_feed = job.feed
-        jobs, messages, origin, size = [job], [job.message], job.origin, len(job.message.data)
+        jobs = [job]
+        messages = [job.message]
+        origin = job.origin
+        size = len(job.message.data)
         if destination.capacity.messages > 1:
             size = self._fill_call(jobs, destination, size)
             messages = [job.message for job in jobs]
@@ -460,7 +470,8 @@ class Scheduler:
             destination = self._destinations[call.destination]
             self._stuck_calls.add(call)
             self._count_slot(call, destination, -1)
-            self._startable[destination], self._calls[call][0].feed.collect_at = None, 0.0
+            self._startable[destination] = None
+            self._calls[call][0].feed.collect_at = 0.0
             due_feeds = self._newly_due(has_free_slot=True)
         self._wake_and_start(due_feeds, [])
 
@@ -510,7 +521,8 @@ class Scheduler:
                 self._stuck_calls.remove(call)
                 self._count_slot(call, self._destination(call.destination), 1)
             now, destination = time.monotonic(), self._destinations[call.destination]
-            call.ended, call.results = now, results
+            call.ended = now
+            call.results = results
             if is_accepted := DELIVERED in results:
                 self._classifier.accepted(destination.recent, call.started, now)
             destination.adapt_byte_limit(call, is_accepted=is_accepted)
@@ -545,7 +557,8 @@ class Scheduler:
                 job.outcome = DELIVERED
                 delivered += 1
             elif call.is_cancelled:
-                job.call, job.cause = None, CANCELLED
+                job.call = None
+                job.cause = CANCELLED
             else:
                 job.outcome = self._classifier.outcome(result, job.message.id, destination.name, call.started)
                 job.feed.collect_at = 0.0
@@ -575,7 +588,8 @@ class Scheduler:
                 self._halt(affected_destination, outcome)
 
     def _halt(self, destination: _Destination, cause: Defer | None) -> None:
-        destination.is_halted, destination.cause = True, cause
+        destination.is_halted = True
+        destination.cause = cause
         # Any feed's `collect` ends the halt. Wake all owners, because one of them may be busy.
         for feed in self._feeds:
             feed.collect_at = 0.0
@@ -597,7 +611,8 @@ class Scheduler:
         for call, jobs in self._calls.items() if destination.capacity.keeps_order else ():
             for job in jobs if call.destination == destination.name else ():
                 self._release_followers(job, destination.cause)
-        destination.is_halted, destination.cause = False, None
+        destination.is_halted = False
+        destination.cause = None
 
     def _release_followers(self, job: ScheduledJob, cause: Outcome | None) -> None:
         next_job, job.next = job.next, None
@@ -607,7 +622,8 @@ class Scheduler:
             self._release_job(follower, cause)
 
     def _release_job(self, job: ScheduledJob, cause: Outcome | None) -> None:
-        job.outcome, job.cause = None, cause
+        job.outcome = None
+        job.cause = cause
         job.origin.unstarted -= 1
         job.feed.return_now(job)
 

@@ -72,10 +72,8 @@ class CallSender:
         unsent_result: Result = failed(SinkUnavailable("no look-up or credentials in time", unknown=False))
         results = list(self._results)
         if in_flight := self._in_flight:
-            in_flight_result, unsent_result = (
-                self._ambiguous_failure(in_flight, Unanswered(f"no answer within {self._timeout:g} s")),
-                NO_TIME,
-            )
+            in_flight_result = self._ambiguous_failure(in_flight, Unanswered(f"no answer within {self._timeout:g} s"))
+            unsent_result = NO_TIME
             for entry in in_flight:
                 results[entry.position] = results[entry.position] or in_flight_result
         return [result or unsent_result for result in results]
@@ -106,14 +104,16 @@ class CallSender:
 
     def _split_requests(self, entries: list[Entry]) -> Iterator[list[Entry]]:
         request: list[Entry] = []
-        limit, size = self.client.call_limit(self._destination_name), 0
+        limit = self.client.call_limit(self._destination_name)
+        size = 0
         for entry in entries:
             if entry.size > self._destination.limit:
                 self._results[entry.position] = too_large(entry.size, self._destination.limit)
                 continue
             if request and size + entry.size > limit:
                 yield request
-                request, size = [], 0
+                request = []
+                size = 0
             request.append(entry)
             size += entry.size
         if request:
@@ -123,7 +123,8 @@ class CallSender:
         """Send one request, and set its results. Return False if its entries have to be sent one by one."""
         # Ids only have to differ within the request; a message's own values may have characters that AWS refuses.
         entries = [{"Id": str(number), **entry.fields} for number, entry in enumerate(request)]
-        self._in_flight, result = request, None
+        self._in_flight = request
+        result = None
         try:
             response = self.client.send(self._destination.address, entries, self._is_abandoned)
         except (Refused, NotSent) as error:

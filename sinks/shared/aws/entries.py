@@ -124,7 +124,8 @@ class EntryMaker(ABC):
         """Return the message in its envelope, if there is one."""
         if self._envelope is None:
             return message
-        event, options = self._envelope.wrap(message).as_message(message), self._config.options
+        event = self._envelope.wrap(message).as_message(message)
+        options = self._config.options
         # Restore the headers that must be attributes or keep their types. The envelope has moved some headers into the
         # body, and turned the others into text.
         names = [*options.attributes, *(event.headers if options.attribute_types == "typed" else ())]
@@ -161,7 +162,8 @@ class EntryMaker(ABC):
         }
         if is_base64:
             attribute_values[ENCODING] = "base64"
-        headers, options = message.headers, self._config.options
+        headers = message.headers
+        options = self._config.options
         if stored_size is not None:
             attribute_values[STORED_SIZE] = str(stored_size)
             headers = {name: value for name, value in headers.items() if name != REFERENCE}

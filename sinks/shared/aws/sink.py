@@ -64,9 +64,11 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         return super().takes_calls and not self._keeps_order(self.sole_destination)
 
     def capacity(self, destination: str | None = None) -> Capacity:
-        in_flight, has_contention = self.config.options.in_flight, self._has_contention
+        in_flight = self.config.options.in_flight
+        has_contention = self._has_contention
         reserved = (in_flight + 2) // 4 if has_contention else 0
-        calls_per_destination, call_bytes = in_flight - reserved, sys.maxsize
+        calls_per_destination = in_flight - reserved
+        call_bytes = sys.maxsize
         if destination is not None and (client := self._client) is not None:
             limit = client.concurrency.get(destination)
             calls_per_destination = min(calls_per_destination, limit.calls if limit else in_flight)

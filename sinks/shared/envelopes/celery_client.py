@@ -120,7 +120,8 @@ def client_task(
         headers[REPLAY] = str(replay)
     body = _body(message, header, content_types)
     if compress := _COMPRESSORS.get(header.compression or ""):
-        body, headers["compression"] = compress(body), header.compression
+        body = compress(body)
+        headers["compression"] = header.compression
     return ClientTask(with_due_time(message, headers), properties, body)
 
 

@@ -106,7 +106,8 @@ class CloudEvents:
 
         Raises `Unsendable` if the kind has a character that CloudEvents forbids.
         """
-        kind, key = message.kind, message.key
+        kind = message.kind
+        key = message.key
         if match := _ILLEGAL.search(kind):
             raise Unsendable(f"kind: the type of a CloudEvent takes no U+{ord(match[0]):04X}")
         attributes = {

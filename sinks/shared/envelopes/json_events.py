@@ -80,7 +80,9 @@ def read_event(document: bytes) -> Event:
 
 def _members_of(text: str) -> dict[str, str]:
     """Return the text of each member of a JSON object, with the spaces around it. Raises `ValueError`."""
-    text, members, position = text.strip(_SPACE), {}, 1
+    text = text.strip(_SPACE)
+    members = {}
+    position = 1
     while text.startswith("{") and (name := _NAME.match(text, position)):
         if not (separator := _SEPARATOR.match(text, _end_of_value(text, name.end()))):
             break

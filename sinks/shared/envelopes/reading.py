@@ -64,7 +64,8 @@ def record_of(
         fields: the texts `message_id`, `kind` and `created_at`, as far as the broker has them.
         headers: the other headers. They stay unchanged, for the dead message of a record that cannot be read.
     """
-    headers, is_text = dict(headers), False
+    headers = dict(headers)
+    is_text = False
     try:
         if REFERENCE in headers:
             raise Unreadable("its payload is stored elsewhere, and a local sink does not fetch large payloads")
@@ -103,7 +104,8 @@ def plain_record(
     raw content.
     """
     location, identity, key, data, headers, time_ms = raw_record
-    is_foreign, now_us = isinstance(error, Foreign), time.time_ns() // 1000
+    is_foreign = isinstance(error, Foreign)
+    now_us = time.time_ns() // 1000
     if not (is_foreign and foreign_kind):
         message = Message(0, UNREADABLE, key, None, data, headers, uuid5(NAMESPACE_URL, location), 1, now_us)
         return Record(message, lease, position, problem=f"{location} cannot be read: {error}", is_foreign=is_foreign)

@@ -59,7 +59,8 @@ class ContentMaker:
         headers: dict[str, str] = {}
         packed_headers: dict[str, Any] = {}
         for name, value in message_headers.items():
-            text, lower_name = header_text(value), name.lower()
+            text = header_text(value)
+            lower_name = name.lower()
             if lower_name == CONTENT_TYPE and text == content_type:
                 continue
             if (

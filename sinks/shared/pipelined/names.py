@@ -49,7 +49,8 @@ class DottedTemplate:
         return self._by_kind[message.kind]
 
     def _render(self, message: Message) -> str:
-        key, headers = message.key, message.headers
+        key = message.key
+        headers = message.headers
         if self._uses_key and key is not None:
             key = self._escape_word(key)
         if self._uses_headers:

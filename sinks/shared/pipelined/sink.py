@@ -145,7 +145,8 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             return self._link
         self.close()
         uses_full_timeout, self._may_be_slow = self._may_be_slow, False
-        share_s, end = self.config.send_timeout / 2 / len(self._addresses), time.monotonic() + self.config.send_timeout
+        share_s = self.config.send_timeout / 2 / len(self._addresses)
+        end = time.monotonic() + self.config.send_timeout
         reasons = []
         for address in list(self._addresses):
             if (seconds := end - time.monotonic() if uses_full_timeout else share_s) <= 0:
@@ -169,7 +170,8 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             finally:
                 if self._link is None:
                     loop.end(connection.close)
-        reason, options = "; ".join(sorted(reasons)), self.config.options
+        reason = "; ".join(sorted(reasons))
+        options = self.config.options
         if not self._connected_at:
             schemes = {scheme.tls: name for name, scheme in options.schemes.items()}
             hints = TlsHints(schemes[False], schemes[True])

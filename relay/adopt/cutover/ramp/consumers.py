@@ -38,7 +38,8 @@ def overdue_jobs(jobs: Collection[MovedJob], progress: Progress, now: float) -> 
 
 def failed_jobs(jobs: Collection[MovedJob], progress: Progress) -> Check:
     """Return the check `failures` for the unfinished `jobs`. The last jobs of a step may fail during the next one."""
-    failures, checks = [job for job in jobs if job.result.state == "failed"], []
+    failures = [job for job in jobs if job.result.state == "failed"]
+    checks = []
     for step, tally in enumerate(progress.tallies):
         causes = Counter((job.kind, job.result.detail) for job in failures if job.step == step)
         checks.append(_failures_check(causes, tally.moved, tally.share, progress.plan))
@@ -56,7 +57,8 @@ class Queues:
     """The checks of a ramp `--without finished`. They detect problems in the broker, but cannot prove success."""
 
     def __init__(self, broker: Sink, sink: SinkSettings, plan: Plan) -> None:
-        self._broker, self._plan = broker, plan
+        self._broker = broker
+        self._plan = plan
         self._max_depth = plan.max_depth or sink.window.depth or MAX_DEPTH
         measures = broker.measures if isinstance(broker, Measured) else frozenset()
         queues = tuple(plan.queues) or sink.window.queues

@@ -45,7 +45,10 @@ class Driver:
         on_notice: Callable[[str], None],
         commands: Sequence[str] = (),
     ) -> None:
-        self._database, self._adoption, self._plan, self._on_notice = database, adoption, plan, on_notice
+        self._database = database
+        self._adoption = adoption
+        self._plan = plan
+        self._on_notice = on_notice
         self._name = adoption.name
         self._health = Health(database, adoption, sink, plan, commands)
         self._check_s = 0.0
@@ -63,7 +66,8 @@ class Driver:
             CheckFailed: a check fails, or cannot be measured.
             ActionRequired: the cut-over is not running, sends shadow copies, or was changed meanwhile.
         """
-        state, last_change_id = steps.running_state(self._database, self._name), self._last_change_id()
+        state = steps.running_state(self._database, self._name)
+        last_change_id = self._last_change_id()
         remaining_steps = [index for index, step in enumerate(self._plan.steps) if step.share >= state.share]
         if not remaining_steps:
             raise UsageError(f"expected a step of at least the current {state.share} %, got {self._plan.text()}")
@@ -117,16 +121,19 @@ class Driver:
 
     def _run_checks(self, previous: Progress) -> Progress:
         """Return the progress after one more check."""
-        progress, now = previous.model_copy(deep=True), database_now(self._database)
+        progress = previous.model_copy(deep=True)
+        now = database_now(self._database)
         if not progress.tallies:  # An earlier release began this ramp.
-            progress.tallies, progress.complete_at = [Tally(share=progress.share, since=now)], None
+            progress.tallies = [Tally(share=progress.share, since=now)]
+            progress.complete_at = None
         was_watched = (
             now - previous.checked_at <= max(WATCHED_S, WATCHED_INTERVALS * self._plan.interval) + self._check_s
         )
         if not was_watched:
             progress.depth = progress.unknown_since = progress.complete_at = progress.sent_at = progress.relay_at = None
         started_at = time.monotonic()
-        (progress.recheck or progress).checks, progress.checked_at = self._health.check(progress, now), now
+        (progress.recheck or progress).checks = self._health.check(progress, now)
+        progress.checked_at = now
         self._check_s = time.monotonic() - started_at
         progress.unknown_since = (progress.unknown_since or now) if progress.findings("unknown") else None
         if was_watched and not (previous.unknown_since or progress.unknown_since):
@@ -156,7 +163,8 @@ class Driver:
         has intervened, or another process has already taken this step.
         """
         has_failed = progress.state == "stepped_back"
-        share, reason = progress.share, (progress.recheck and progress.recheck.reason) or progress.reason
+        share = progress.share
+        reason = (progress.recheck and progress.recheck.reason) or progress.reason
         step = {"running": "ramp", "done": "ramp done", "stepped_back": "step back"}[progress.state]
         audit_params = {
             "name": self._name,

@@ -43,8 +43,12 @@ class Health:
     def __init__(
         self, database: Database, adoption: AdoptionSettings, sink: SinkSettings, plan: Plan, commands: Sequence[str]
     ) -> None:
-        self._database, self._adoption, self._sink, self._plan = database, adoption, sink, plan
-        self._commands, self._ledger = commands, ledger_name(database, adoption.name)
+        self._database = database
+        self._adoption = adoption
+        self._sink = sink
+        self._plan = plan
+        self._commands = commands
+        self._ledger = ledger_name(database, adoption.name)
         self._params = {"adoption": adoption.name, "sink": sink.name}
         self._broker = sink.sink_class(sink.config)
         self._queues = Queues(self._broker, sink, plan)
@@ -200,7 +204,8 @@ class Health:
         if last_check and last_check.result == "passes" and not is_due:
             return last_check
         start = max(progress.verified_at - VERIFY_OVERLAP_S, progress.started_at, progress.problems_count_from)
-        name, since = self._adoption.name, datetime.fromtimestamp(start, UTC).isoformat()
+        name = self._adoption.name
+        since = datetime.fromtimestamp(start, UTC).isoformat()
         # A local job that waits for a retry is no unsent message.
         max_age = ANY_AGE_S if self._is_local else self._plan.max_age
         report = verify(self._database, name, self._sink, since=since, max_age=max_age, limit=0)

@@ -52,7 +52,8 @@ class MovedJobs:
     """
 
     def __init__(self, database: Database, adoption: str, sink: str, since: float) -> None:
-        self._database, self._params = database, {"adoption": adoption, "sink": sink, "jobs": PAGE_JOBS}
+        self._database = database
+        self._params = {"adoption": adoption, "sink": sink, "jobs": PAGE_JOBS}
         self.since = self._read_upto = since
         self._seen: set[tuple[float, int]] = set()
         self.unfinished: dict[UUID, MovedJob] = {}
@@ -75,14 +76,17 @@ class MovedJobs:
         """
         if tracker:
             tracker.observe(now)
-        delivered_at, outbox_id, is_last_page = self._read_upto, 0, False
+        delivered_at = self._read_upto
+        outbox_id = 0
+        is_last_page = False
         while not is_last_page:
             params = {**self._params, "at": delivered_at, "after": outbox_id, "until": now}
             page = self._database.query(statement("adopt/cutover/ramp/delivered"), params)
             for delivered_at, outbox_id, message_id, kind, destination, position in page:
                 if (delivered_at, outbox_id) not in self._seen:
                     self._seen.add((delivered_at, outbox_id))
-                    step, result = max(bisect_left(steps, delivered_at) - 1, 0), NO_ANSWER if position else NO_RECEIPT
+                    step = max(bisect_left(steps, delivered_at) - 1, 0)
+                    result = NO_ANSWER if position else NO_RECEIPT
                     self._add(MovedJob(delivered_at, outbox_id, message_id, kind, destination, position, step, result))
             is_last_page = len(page) < PAGE_JOBS
             self._read_upto = max(self._read_upto, min(settled, delivered_at))

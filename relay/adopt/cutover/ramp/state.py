@@ -186,7 +186,8 @@ class Ramp(NamedTuple):
 
     def summary(self) -> str:
         """Return the state as a sentence."""
-        progress, step = self.progress, self.progress.current
+        progress = self.progress
+        step = self.progress.current
         if self.state == "done":
             return f"the ramp has reached {step.share} %"
         if self.state == "stepped_back" and (recheck := progress.recheck):

@@ -44,7 +44,8 @@ def wrong_types(options: TableOptions, table: str, types: Mapping[Source, str]) 
     problems = [f"expected a column {name} in {table}, got none" for name in missing_columns]
     for key, source in sources:
         allowed_types = TIMES if key == "done" and options.changes.get(str(source)) == NOW else TYPES.get(key, ())
-        actual_type, name = types.get(source), f"{table}.{source}" if isinstance(source, str) else f"the SQL of {key}"
+        actual_type = types.get(source)
+        name = f"{table}.{source}" if isinstance(source, str) else f"the SQL of {key}"
         if actual_type is not None and allowed_types and actual_type not in allowed_types:
             problems.append(
                 f"expected {name} of type {' or '.join(allowed_types)}, got "
@@ -96,7 +97,8 @@ class Checks:
 
     def wrong_constants(self) -> Iterator[str]:
         """Yield a text for each state, new value and time zone that does not fit the table."""
-        options, names = self.sql.options, self.sql.names()
+        options = self.sql.options
+        names = self.sql.names()
         probes = [(key, _sql("valid", jobs=self._jobs, value=names[key])) for key in ("waiting", "running", "failed")]
         for column, value in options.changes.items():
             if not isinstance(value, Expression):
@@ -115,7 +117,9 @@ class Checks:
 
     def hazards(self, definition: Definition) -> Iterator[str]:
         """Yield a text for each reason why jobs would stall, repeat or seem absent later. This reads some jobs."""
-        options, table, names = self.sql.options, ".".join(self.table), self.sql.names()
+        options = self.sql.options
+        table = ".".join(self.table)
+        names = self.sql.names()
         if not definition.is_unique(self.sql.id_columns()) or isinstance(options.id, Expression):
             values = COMMA.join(map(raw, options.id_parts)) if self.sql.failing is None else names["id"]
             if duplicate := self._run("shared_id", **names, id_values=values).fetchone():
@@ -138,7 +142,8 @@ class Checks:
         yield from self._refused_changes(definition)
 
     def _impossible_states(self, definition: Definition) -> Iterator[str]:
-        state, waiting = self.sql.options.state, self.sql.options.waiting
+        state = self.sql.options.state
+        waiting = self.sql.options.waiting
         if isinstance(state, str) and isinstance(waiting, tuple):
             for check in filter(_is_plain, definition.checks):
                 if check.columns == [state] and all(

@@ -60,7 +60,8 @@ class DelayColumn(NamedTuple):
 
 def find_delay_column(conn: psycopg.Connection[Any], table: tuple[str, str], sql: Fragments) -> DelayColumn | str:
     """Return the column that a head start can set, or the reason why the table has none. No job is read."""
-    options, reasons = sql.options, []
+    options = sql.options
+    reasons = []
     table_params = {"schema": table[0], "table": table[1]}
     # If the column also serves in one of these settings, a delay would change the job's id, key or state, or would keep
     # the job hidden after the delay has ended.

@@ -55,7 +55,8 @@ class Fragments:
 
     def names(self) -> dict[str, Composable]:
         """Return the SQL for the placeholders of `sql/adopt/libraries/table.sql`."""
-        options, parts = self.options, list(enumerate(self.options.id_parts))
+        options = self.options
+        parts = list(enumerate(self.options.id_parts))
         return {
             **self.values(),
             "since": self.time(options.run_at or options.created_at),
@@ -120,7 +121,8 @@ class Fragments:
 
     def candidates(self) -> Composable:
         """Return a condition that every unfinished job meets. It evaluates no expression, so it cannot fail."""
-        options, unguarded_sql = self.options, Fragments(self.options, self.types)
+        options = self.options
+        unguarded_sql = Fragments(self.options, self.types)
         waiting = AND.join([sql for sql, source in self._waiting_parts() if isinstance(source, str)] or [TRUE])
         state_sources = (
             options.state,
@@ -180,7 +182,8 @@ class Fragments:
 
     def _waiting_parts(self) -> Iterator[tuple[Composable, Source]]:
         """Yield the conditions that a waiting job meets, without guards, each with its column or expression."""
-        options, unguarded_sql = self.options, Fragments(self.options, self.types)
+        options = self.options
+        unguarded_sql = Fragments(self.options, self.types)
         if options.state and isinstance(options.waiting, tuple):
             yield unguarded_sql.among(options.waiting), options.state
         yield from ((part("empty", raw(source)), source) for source in options.empty)

@@ -37,7 +37,8 @@ def missing_indexes(table: Table) -> Iterator[str]:
 
 
 def needed_indexes(table: Table) -> Iterator[NeededIndex]:
-    options, definition = table.sql.options, table.definition
+    options = table.sql.options
+    definition = table.definition
     if definition is None or not definition.is_table:
         return
     order = {source: is_descending for source, is_descending in options.sorting.items() if isinstance(source, str)}
@@ -74,7 +75,9 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
     ) and (waiting_conditions or isinstance(first_sort_key, str)):
         yield index_of("waiting rows in their order", order, list(waiting_conditions.values()))
     # With a key, each poll also looks for running rows, because they block the later rows of their keys.
-    state, running, lease = options.state, options.running, options.locked_until
+    state = options.state
+    running = options.running
+    lease = options.locked_until
     leading_columns = {index.columns[0] for index in definition.indexes}
     if options.key and isinstance(state, str) and isinstance(running, tuple) and running:
         if not any(_finds_states(index, state, running) for index in definition.indexes):
@@ -108,10 +111,8 @@ def _waiting_conditions(definition: Definition, options: TableOptions) -> dict[S
 def _supports_polling(
     index: Index, options: TableOptions, waiting_conditions: Collection[Source], first_sort_key: Source
 ) -> bool:
-    columns, changed_columns = (
-        index.columns,
-        {name for source in waiting_conditions for name in columns_of(source)} & options.changes.keys(),
-    )
+    columns = index.columns
+    changed_columns = {name for source in waiting_conditions for name in columns_of(source)} & options.changes.keys()
     excludes_finished_rows = not changed_columns or bool(changed_columns & names_in(index.predicate or ""))
     if (
         options.state
@@ -119,7 +120,8 @@ def _supports_polling(
         and isinstance(options.waiting, tuple)
         and len(options.waiting) == 1
     ):
-        columns, excludes_finished_rows = columns[1:], True
+        columns = columns[1:]
+        excludes_finished_rows = True
     elif index.predicate and isinstance(options.state, str) and options.state in names_in(index.predicate):
         excludes_finished_rows = isinstance(options.waiting, Expression) or _finds_states(
             index, options.state, options.waiting

@@ -34,7 +34,8 @@ def has_passed(definition: Definition, sql: Fragments, source: Source) -> str:
 
 def waiting_terms(definition: Definition, sql: Fragments) -> list[str]:
     """Return the conditions that a waiting row meets, whether or not it is due."""
-    options, terms = sql.options, []
+    options = sql.options
+    terms = []
     if options.state and isinstance(options.waiting, tuple):
         terms.append(state_condition(definition, options.state, options.waiting))
     terms += [term for condition in options.conditions for term in terms_of(condition.sql)]

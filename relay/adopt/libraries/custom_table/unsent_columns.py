@@ -29,7 +29,9 @@ def wire_format(sink: SinkKeys) -> str:
 
 def unsent_columns(table: Table, sink: SinkKeys) -> list[str]:
     """Return the columns that consumers do not receive as they are. Call `table_checks.problems` first."""
-    options, types, format_name = table.options, table.installed.get(table.table, {}), wire_format(sink)
+    options = table.options
+    types = table.installed.get(table.table, {})
+    format_name = wire_format(sink)
     if table.sends_whole_row:
         return []
     sent_columns = columns_of(options.body)
@@ -100,5 +102,6 @@ def _header_columns(headers: Source | None) -> Iterator[tuple[str | None, str | 
         elif depth == 1 and arguments % 2 == 0:
             header = token.strip("'")
         if not depth:
-            header, arguments = None, 0
+            header = None
+            arguments = 0
         yield header, name_of(token)

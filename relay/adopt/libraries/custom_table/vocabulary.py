@@ -184,7 +184,8 @@ def looks_like_outbox(table: str, columns: Iterable[str]) -> bool:
 
 def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     """Return whether a table is probably a queue or an outbox, judging by its name and the types of its columns."""
-    names, name = {plain(column) for column in types}, plain(table)
+    names = {plain(column) for column in types}
+    name = plain(table)
     has_body = any(map(is_body, names)) or any(type_name in ("json", "jsonb") for type_name in types.values())
     has_attempts, has_queue, has_run_at = (not names.isdisjoint(synonyms) for synonyms in (ATTEMPTS, QUEUE, RUN_AT))
     has_lease = any(LOCKED_UNTIL.search(column) or meaning_of_mark(column) == "running" for column in names)

@@ -140,7 +140,8 @@ class _Reader:
 
     def _mapping(self, anchor: str | None, depth: int) -> _Value:
         mapping: dict[str, Any] = {}
-        size, levels = 1, 0
+        size = 1
+        levels = 0
         self._open_anchor(anchor)
         for event in self._events:
             if isinstance(event, yaml.MappingEndEvent):
@@ -151,19 +152,22 @@ class _Reader:
             if key == "<<" and event.tag is None:
                 raise Unreadable("a merge of hashes")
             mapping[key], value_size, value_levels = self._read_value(next(self._events), depth)
-            size, levels = _check_size(size + length + value_size), max(levels, value_levels)
+            size = _check_size(size + length + value_size)
+            levels = max(levels, value_levels)
         return self._store_anchor(anchor, _Value(mapping, size, levels + 1))
 
     def _sequence(self, anchor: str | None, depth: int) -> _Value:
         elements: list[Any] = []
-        size, levels = 1, 0
+        size = 1
+        levels = 0
         self._open_anchor(anchor)
         for event in self._events:
             if isinstance(event, yaml.SequenceEndEvent):
                 break
             value, value_size, value_levels = self._read_value(event, depth)
             elements.append(value)
-            size, levels = _check_size(size + value_size), max(levels, value_levels)
+            size = _check_size(size + value_size)
+            levels = max(levels, value_levels)
         return self._store_anchor(anchor, _Value(elements, size, levels + 1))
 
     def _open_anchor(self, anchor: str | None) -> None:

@@ -48,7 +48,8 @@ def _initial_value(draft: Draft, counter: Column) -> int | None:
 
 def _in_states(draft: Draft, key: str) -> list[Composable]:
     """Return the condition that a row is in one of the states of the setting `key`; empty if it lists no states."""
-    state, states = draft.column_of("state"), draft.keys.get(key)
+    state = draft.column_of("state")
+    states = draft.keys.get(key)
     return [condition("is_among", state, values=states)] if state and states and isinstance(states, list) else []
 
 
@@ -96,11 +97,13 @@ def _draft_implicit_limit(draft: Draft, attempts: Column, index_predicates: list
     if index_predicates and (
         match := re.search(rf"(?<!\w){re.escape(attempts.quoted)} <(=?) (\d+)", index_predicates[0])
     ):
-        limit, evidence = int(match[2]) + bool(match[1]), "as an index suggests"
+        limit = int(match[2]) + bool(match[1])
+        evidence = "as an index suggests"
     elif (failed_conditions := _in_states(draft, "failed")) and len(
         counts := draft.sample.numbers(attempts, *failed_conditions)
     ) == 1:
-        limit, evidence = next(iter(counts)), "like the failed ones"
+        limit = next(iter(counts))
+        evidence = "like the failed ones"
     else:
         return
     if limit > 0:

@@ -85,7 +85,9 @@ def draft_contents(draft: Draft) -> None:
 
 def draft_topic(draft: Draft, template: str) -> None:
     """Use the topic column as the event's kind, for a sink that derives the topic from `template`."""
-    keys, topic, kind = draft.keys, draft.column_of("queue"), draft.keys.get("kind")
+    keys = draft.keys
+    topic = draft.column_of("queue")
+    kind = draft.keys.get("kind")
     if not (draft.is_outbox or (topic and words.TOPIC.search(words.plain(topic.name)))):
         return
     is_kind_topic = isinstance(kind, str) and words.TOPIC.search(words.plain(kind))
@@ -135,7 +137,8 @@ def _draft_key(draft: Draft) -> None:
     """
     if "key" in draft.keys or (column := next(iter(draft.matching(words.KEY)), None)) is None:
         return
-    spread, name = draft.sample.spread(column), column.name
+    spread = draft.sample.spread(column)
+    name = column.name
     # Outside an outbox, a column named just `key` often holds the name of a queue.
     is_clear = words.plain(name) != "key" or bool(words.OUTBOX.search(words.plain(draft.table)))
     question = f"Must jobs with the same {name} run in order? If not, remove this line."

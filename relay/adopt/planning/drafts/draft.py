@@ -102,7 +102,8 @@ class Draft:
 
     def column_of(self, key: str) -> Column | None:
         """Return the column that a setting names or that its SQL reads; None unless there is exactly one."""
-        value, columns = self.keys.get(key), self.definition.columns
+        value = self.keys.get(key)
+        columns = self.definition.columns
         names = names_in(value["sql"]) & columns.keys() if isinstance(value, dict) else columns.keys() & [value]
         return columns[str(*names)] if len(names) == 1 else None
 
@@ -163,7 +164,8 @@ class Draft:
         if column.type in TIMES:
             self.set(key, column.name)
             return
-        max_value, default = self.sample.largest(column), (column.default or "").lower()
+        max_value = self.sample.largest(column)
+        default = (column.default or "").lower()
         if not max_value and (plain(column.name).endswith(("ms", "millis")) or "1000" in default):
             max_value = 1e15 if "1000000" in default else 1e12
         _, unit, division = next(entry for entry in UNITS if max(max_value, 0) >= entry[0])

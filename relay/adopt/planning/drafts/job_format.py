@@ -22,8 +22,10 @@ _RESERVED_NAMES: Final = frozenset(
 
 def draft_job(draft: Draft, format_name: str) -> None:
     """Adapt a complete draft to the wire format `format_name`, which is "sidekiq" or "celery"."""
-    keys, columns = draft.keys, draft.definition.columns
-    headers, former_kind = keys.pop("headers", None), keys.get("kind")
+    keys = draft.keys
+    columns = draft.definition.columns
+    headers = keys.pop("headers", None)
+    former_kind = keys.get("kind")
     names = names_in(headers["sql"]) if isinstance(headers, dict) else columns_of(headers)
     # A composite id often includes the tenant, which the job may need, so its columns are passed on too.
     names.update(draft.id_columns if len(draft.id_columns) > 1 else ())
@@ -79,7 +81,8 @@ def arguments_in(column: Column) -> str | dict[str, str]:
 
 def unpack_sidekiq_job(draft: Draft, column: Column) -> str:
     """Draft the settings for a column of whole Sidekiq jobs. Returns the SQL of their attributes."""
-    job, wrappers = as_json(column, "jsonb"), ", ".join(map(quoted, _WRAPPERS))
+    job = as_json(column, "jsonb")
+    wrappers = ", ".join(map(quoted, _WRAPPERS))
     _set_kind(draft, f"case when {job} ->> 'class' in ({wrappers}) then {job} ->> 'wrapped' else {job} ->> 'class' end")
     draft.set("body", sql(f"{as_json(column, 'json')} -> 'args'"))
     draft.hint("body", "Does anything look jobs up by the jid in their payload? The relay assigns a new jid.")

@@ -13,7 +13,8 @@ from relay.adopt.planning.drafts.draft import Draft
 
 def draft_time_zone(draft: Draft) -> None:
     """Draft `time_zone` if a setting needs it. It gets a question only if it decides when a row is due."""
-    keys, sample = draft.keys, draft.sample
+    keys = draft.keys
+    sample = draft.sample
     local_columns = [column for column in draft.definition.columns.values() if column.type == LOCAL]
     due_columns = draft.columns_in([keys.get("run_at"), keys.get("locked_until")])
     changed_names = list(keys["done"]) if isinstance(keys.get("done"), dict) else []
@@ -38,7 +39,8 @@ def draft_time_zone(draft: Draft) -> None:
 
 def zone_in_rows(draft: Draft, columns: Iterable[Column]) -> str | None:
     """Return the zone of the local times among `columns`, as the newest rows show it; None if they do not."""
-    created, local_columns = _local_creation_time(draft), [column for column in columns if column.type == LOCAL]
+    created = _local_creation_time(draft)
+    local_columns = [column for column in columns if column.type == LOCAL]
     if local_columns and all(column == created or _has_same_zone(draft, column, created) for column in local_columns):
         return next(iter(_recent_zones(draft, created)), None)
     return None

@@ -342,7 +342,8 @@ def _marker_meaning(draft: Draft, column: Column) -> str | None:
 
 def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]:
     """Draft the settings for marker columns, such as `published_at`. Returns `done_changes` with the markers added."""
-    has_state, has_lease = "state" in draft.keys, "locked_until" in draft.keys
+    has_state = "state" in draft.keys
+    has_lease = "locked_until" in draft.keys
     markers = [
         (_with_observed_default(draft, column), meaning)
         for column in draft.unused_columns.values()
