@@ -150,7 +150,7 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
         key = self.config.options.prefix + "unacked"
         total = self._read("HLEN", key)
         cursor = b"0"
-        sample = dict[bytes, bytes]()
+        sample: dict[bytes, bytes] = {}
         while total and len(sample) < SAMPLE_JOBS:
             cursor, page = self._read("HSCAN", key, cursor, "COUNT", SAMPLE_JOBS)
             sample |= pairs(page)
@@ -179,7 +179,8 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
             key = self._key(queue, client)
             task = text_of(wrap(named(message, options), client, queue), client)
             check_size(task, self.fence.largest_argument)
-            return Command(key, "PUBLISH", key) if client and client.broadcast else lpush(key), bulk(task), 1
+            command = Command(key, "PUBLISH", key) if client and client.broadcast else lpush(key)
+            return command, bulk(task), 1
 
         return push
 
@@ -190,6 +191,8 @@ def _is_due_in(entry: bytes, queues: Collection[str]) -> bool:
         task, _, queue = json.loads(entry)
         eta = task["headers"].get("eta")
         due_at = None if eta is None else datetime.fromisoformat(eta)
-        return queue in queues and (due_at is None or due_at.replace(tzinfo=due_at.tzinfo or UTC) <= datetime.now(UTC))
+        if queue not in queues:
+            return False
+        return due_at is None or due_at.replace(tzinfo=due_at.tzinfo or UTC) <= datetime.now(UTC)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         return False

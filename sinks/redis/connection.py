@@ -199,7 +199,8 @@ def _user_options(location: Location, config: SinkConfig) -> dict[str, Any]:
     """Return the options of redis-py from the URL's query and from `client`."""
     _check_numbers(config.client)
     user_options = {**location.options, **config.client}
-    if isinstance(verify := user_options.get("ssl_cert_reqs"), str):
+    verify = user_options.get("ssl_cert_reqs")
+    if isinstance(verify, str):
         # Celery's URLs say CERT_NONE, where redis-py wants "none".
         user_options["ssl_cert_reqs"] = verify.lower().removeprefix("ssl.").removeprefix("cert_")
     return user_options
@@ -209,7 +210,9 @@ def _check_numbers(client: Mapping[str, Any]) -> None:
     """Raise `BadClient` for a text in place of a number, which redis-py would notice only on connecting."""
     for name in ("db", "health_check_interval", "socket_read_size"):
         value = client.get(name)
-        if isinstance(value, str) and value and not (name == "db" and value.isdecimal()):
+        if not isinstance(value, str) or not value:
+            continue
+        if name != "db" or not value.isdecimal():
             raise BadClient({name: "a number without a unit"})
 
 

@@ -121,7 +121,8 @@ def examine_writes(connection: RedisConnection, writes: Sequence[Write]) -> Iter
     try:
         (results,) = connection.call(request("EVAL", script, 0, json.dumps(writes)))
     except SinkUnavailable as error:
-        yield (DENIED if client_refused(error.reason) else NOT_CHECKED).found(f"running a script: {error.reason}")
+        kind = DENIED if client_refused(error.reason) else NOT_CHECKED
+        yield kind.found(f"running a script: {error.reason}")
         return
     for (expected, (command, key, *_)), result in zip(writes, results, strict=True):
         if result == b"denied":
@@ -137,7 +138,8 @@ def examine_server(connection: RedisConnection, backlog: Backlog, share: float) 
     options = connection.pool.connection_kwargs
     host, port = options.get("host", "localhost"), options.get("port", 6379)
     name = options.get("path") or f"{host}:{port}"
-    cli = shlex.join(["redis-cli", *(["-s", name] if "path" in options else ["-h", host, "-p", str(port)])])
+    address_arguments = ["-s", name] if "path" in options else ["-h", host, "-p", str(port)]
+    cli = shlex.join(["redis-cli", *address_arguments])
     info = read_info(connection, "default")
     if hidden_fields := [
         field for field in ("maxmemory_policy", "maxmemory", "aof_enabled", "role") if field not in info

@@ -178,7 +178,8 @@ class JobSink(RedisSink[RedisOptionsT_co], Counting):
 
     def _pusher(self, batch: Batch) -> Callable[[Message], Push]:
         push = self.pusher(batch)
-        if batch.receipts is None or not (ledger := batch.receipts.ledger):
+        ledger = None if batch.receipts is None else batch.receipts.ledger
+        if not ledger:
             return push
 
         def push_with_tag(message: Message) -> Push:
@@ -232,4 +233,7 @@ def _warn_of_refusal(sink: str, command: str) -> None:
 
 def extrapolate(sample: Sequence[bool], total: int) -> int:
     """Extrapolate the share of true values in `sample` to `total` jobs, rounding up."""
-    return -(-sum(sample) * max(total, len(sample)) // len(sample)) if sample else 0
+    if not sample:
+        return 0
+    scaled_count = sum(sample) * max(total, len(sample))
+    return (scaled_count + len(sample) - 1) // len(sample)

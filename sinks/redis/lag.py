@@ -81,8 +81,10 @@ class StreamLag:
     def start_at_oldest(self) -> list[Argument]:
         """Return the last arguments of `XGROUP SETID` that make the group go on from the oldest entry."""
         stream = pairs(self._call("XINFO", "STREAM", self._stream))
-        if not stream[b"length"] or stream[b"first-entry"][0] == AT_OLDEST.encode():
-            return [0 if stream[b"length"] else stream[b"last-generated-id"]]
+        if not stream[b"length"]:
+            return [stream[b"last-generated-id"]]
+        if stream[b"first-entry"][0] == AT_OLDEST.encode():
+            return [0]
         entries_added = stream.get(b"entries-added")
         return [AT_OLDEST] if entries_added is None else [AT_OLDEST, "ENTRIESREAD", entries_added - stream[b"length"]]
 
@@ -100,9 +102,12 @@ class StreamLag:
         return deleted_ids
 
     def _lost_count(self, lost: int) -> int:
+        if lost >= 0:
+            return lost
         # A negative value means that a loss is only possible, and gives the stream's length. The sink trims only a full
         # stream. If the stream is shorter, assume that somebody deleted entries that the group had already read.
-        return lost if lost >= 0 else int(self._maxlen is not None and -lost >= self._maxlen)
+        is_full = self._maxlen is not None and -lost >= self._maxlen
+        return 1 if is_full else 0
 
     def _report(self, count: int, count_text: str) -> None:
         text = "Redis has deleted %s entries of stream %s before group %s ran them"
@@ -122,11 +127,10 @@ class StreamLag:
                 return int(total)
             limit = min(PAGE_BYTES * page_count // size + 1, 4 * limit, PAGE_SIZE)
         counted_ms = _timestamp_ms(cursor) - _timestamp_ms(first_id)
-        return (
-            max(total, 1 + (total - 1) * (_timestamp_ms(last_id) - _timestamp_ms(first_id)) // counted_ms)
-            if counted_ms
-            else length
-        )
+        if not counted_ms:
+            return length
+        unread_ms = _timestamp_ms(last_id) - _timestamp_ms(first_id)
+        return max(total, 1 + (total - 1) * unread_ms // counted_ms)
 
 
 def _timestamp_ms(position: bytes) -> int:

@@ -22,10 +22,10 @@ from sinks.redis.connection import RedisConnection, request
 
 FIELD: Final = "relay_result"
 JOBS_PER_GROUP: Final = 10_000
-STARTED_BIT = 8
-FAILED_BIT = 4
-FINISHED_BIT = 2
-HANDED_OVER_BIT = 1
+STARTED_BIT: Final = 8
+FAILED_BIT: Final = 4
+FINISHED_BIT: Final = 2
+HANDED_OVER_BIT: Final = 1
 PAGE_SIZE: Final = 500
 """The number of jobs or keys that one round trip reads."""
 
@@ -44,9 +44,13 @@ def with_tag(headers: Any, path: Sequence[str], tag: str) -> Any:
 
     A value that is not an object is left unchanged, so that the encoder rejects it later.
     """
-    if not isinstance(headers := {} if headers is None else headers, Mapping):
+    if headers is None:
+        headers = {}
+    if not isinstance(headers, Mapping):
         return headers
-    return {**headers, **({path[0]: with_tag(headers.get(path[0]), path[1:], tag)} if path else {FIELD: tag})}
+    if not path:
+        return {**headers, FIELD: tag}
+    return {**headers, path[0]: with_tag(headers.get(path[0]), path[1:], tag)}
 
 
 class WorkerRecords(Tracker):
@@ -117,8 +121,8 @@ class WorkerRecords(Tracker):
 
     def _scan_keys(self, pattern: str, of_type: str) -> Iterator[bytes]:
         """Yield the job library's keys of one type that match a pattern. That reads the names of all keys."""
-        cursor = None
         pattern = re.sub(r"([*?\[\]\\])", r"\\\1", self._prefix) + pattern
+        cursor = None
         while cursor != b"0":
             cursor, page = self._read("SCAN", cursor or 0, "MATCH", pattern, "COUNT", 10 * PAGE_SIZE, "TYPE", of_type)
             yield from page

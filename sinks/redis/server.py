@@ -43,9 +43,8 @@ class ResolvedName:
 
         Starts a look-up in the background if one is due.
         """
-        if time.monotonic() - self._resolved_at >= DNS_INTERVAL_S and not (
-            self._resolver and self._resolver.is_alive()
-        ):
+        is_due = time.monotonic() - self._resolved_at >= DNS_INTERVAL_S
+        if is_due and not (self._resolver and self._resolver.is_alive()):
             self._resolved_at = time.monotonic()
             self._resolver = threading.Thread(target=self._resolve, name="redis-name", daemon=True)
             self._resolver.start()

@@ -117,7 +117,10 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
 
         The measured queues are `wanted.queues`, or else the sink's fixed queue, or else all but the shadow queues.
         """
-        queue_names = wanted.queues or [name for name in [self.config.options.queue.constant] if name]
+        fixed_queue = self.config.options.queue.constant
+        queue_names: Collection[str] = wanted.queues
+        if not queue_names and fixed_queue:
+            queue_names = [fixed_queue]
         # Count overdue jobs first, so that a job that Sidekiq moves to its queue meanwhile is not missed.
         overdue = self._count_overdue(queue_names) if wanted.depth else 0
         queues = {name.encode() for name in queue_names} or {
@@ -139,7 +142,9 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
 
         def is_measured(job: bytes) -> bool:
             queue = _field(job, "queue")
-            return isinstance(queue, str) and (queue in queues if queues else not queue.endswith("-shadow"))
+            if not isinstance(queue, str):
+                return False
+            return queue in queues if queues else not queue.endswith("-shadow")
 
         overdue = 0
         now = repr(time.time())
@@ -175,7 +180,8 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
         # Nothing reads a job back from Sidekiq, so the digest is free to identify an Active Job across its retries.
         # A shadow copy has the `job_id` of its original, whose retries have nothing to do with Sidekiq.
         is_moved = plan.ledger and SHADOW not in message.headers
-        if is_moved and (job_digest := id_digest(self._data_of(message))) is not None:
+        job_digest = id_digest(self._data_of(message)) if is_moved else None
+        if job_digest is not None:
             return Receipt(plan.destination(message.id), job_digest, self.job_id(message))
         return super().receipt(message, plan)
 
@@ -225,8 +231,10 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
         if names := sorted(name for name in classes if not is_ruby_class(name)):
             yield NOT_A_CLASS.found(f"Sidekiq has jobs that failed because they name no Ruby class: {listed(names)}")
         day_ago = time.time() - 86_400
+        retrying_jobs = pages[0] or ()
         dead_jobs = [job for job in pages[1] or () if (_time_field(job, "failed_at") or 0) > day_ago]
-        if errors := sorted({*filter(None, map(_unknown_class, [*(pages[0] or ()), *dead_jobs]))}):
+        unknown_classes = {_unknown_class(job) for job in (*retrying_jobs, *dead_jobs)}
+        if errors := sorted(filter(None, unknown_classes)):
             yield UNKNOWN_CLASS.found(f"jobs fail because Sidekiq lacks their class: {listed(errors)}")
 
     def _example_writes(self, destinations: Sequence[str]) -> list[Write]:
@@ -243,16 +251,17 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
         lpush = cache(self._lpush)
 
         def push(message: Message) -> Push:
-            overrides, run_at = (
-                (attributes(message.headers), due_at(message.headers)) if message.headers else ({}, None)
-            )
+            headers = message.headers
+            overrides = attributes(headers) if headers else {}
+            run_at = due_at(headers) if headers else None
             if run_at is not None and run_at * 1_000_000 <= claimed_us:
                 run_at = None
             queue = overrides.get("queue") or options.queue.render(message, sink)
-            if SHADOW in message.headers:
+            if SHADOW in headers:
                 queue = destination_of(message, queue)
                 overrides = {**overrides, "shadow": True}
-            if message.headers and (replay := replay_of(message)):
+            replay = replay_of(message) if headers else None
+            if replay:
                 overrides = {**overrides, "replay": replay}
             command = lpush(queue)
             job = writer.write(message, queue, overrides, scheduled=run_at is not None)
@@ -268,8 +277,7 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
 
     def _encode_job(self, message: Message) -> bytes:
         overrides = attributes(message.headers)
-        template = self.config.options.queue
-        queue = overrides.get("queue") or template.render(message, self.config.name)
+        queue = overrides.get("queue") or self.config.options.queue.render(message, self.config.name)
         self._lpush(queue)  # This raises `Unsendable` if the queue's name is invalid.
         return self._writer(time.time_ns() // 1000).write(message, queue, overrides, scheduled=False)
 
@@ -315,13 +323,15 @@ def _unknown_class(job: bytes) -> str | None:
         return None
     name = str(_field(job, "wrapped") or _field(job, "class"))
     constant = re.search(r"(?:uninitialized constant |class `)([\w:]+)", str(_field(job, "error_message")))
-    is_missing = constant and f"{name}::".startswith(f"{constant[1]}::")
+    is_missing = constant is not None and f"{name}::".startswith(f"{constant[1]}::")
     return f"{name} ({_field(job, 'error_class')})" if _is_from_relay(job) and is_missing else None
 
 
 def _active_job_data(job: bytes) -> Any:
     arguments = _field(job, "args")
-    return arguments[0] if _field(job, "wrapped") and isinstance(arguments, list) and arguments else None
+    if _field(job, "wrapped") and isinstance(arguments, list) and arguments:
+        return arguments[0]
+    return None
 
 
 def _parsed(text: bytes | None) -> Any:

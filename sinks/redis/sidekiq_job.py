@@ -75,7 +75,9 @@ def _is_log_level(value: Any) -> bool:
 
 def _is_line_count(value: Any) -> bool:
     """Return whether Ruby can make an index of `value` with `to_i`."""
-    return len(value) <= 18 if isinstance(value, str) else isinstance(value, (int, float)) and abs(value) < 2**63
+    if isinstance(value, str):
+        return len(value) <= 18
+    return isinstance(value, (int, float)) and abs(value) < 2**63
 
 
 RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
@@ -181,7 +183,8 @@ class JobWriter:
 
         `runs` is the number of attempts that a job moved from another queue has left.
         """
-        wrapper = overrides.get("class", ACTIVE_JOB_CLASS if self._active_job and "wrapped" not in overrides else None)
+        default_wrapper = ACTIVE_JOB_CLASS if self._active_job and "wrapped" not in overrides else None
+        wrapper = overrides.get("class", default_wrapper)
         # Data that ActiveJob has serialized already contains the class name, so do not rename the kind.
         name = kind if "class" in overrides else self._name_of(kind)
         names = {"class": wrapper, "wrapped": name} if wrapper else {"class": name}
@@ -191,8 +194,10 @@ class JobWriter:
         job = {**names, "retry": retry, **overrides, "queue": queue}
         if not wrapper:
             job.pop("wrapped", None)
-        if (retries_used := job.pop("retries_used", None)) and job["retry"]:
-            job["retry"] = max(0, (job["retry"] if type(job["retry"]) is int else DEFAULT_RETRIES) - retries_used)
+        retries_used = job.pop("retries_used", None)
+        if retries_used and job["retry"]:
+            max_retries = job["retry"] if type(job["retry"]) is int else DEFAULT_RETRIES
+            job["retry"] = max(0, max_retries - retries_used)
         prefix = digits_kept(job)[:-1].encode()
         _check_readable(prefix, MAX_DEPTH, 'attributes of header "sidekiq"')
         return prefix
@@ -213,8 +218,10 @@ def _check_readable(text: bytes, max_depth: int, label: str) -> None:
         label: the text's name in the error.
     """
     normalized_text = text.translate(_NORMALIZE_TABLE)
-    if normalized_text.count(b"[") > max_depth and (depth := nesting_depth(text)) > max_depth:
-        raise Unsendable(f"{label} {depth} levels deep; a job holds at most {max_depth}, as Ruby reads JSON")
+    if normalized_text.count(b"[") > max_depth:
+        depth = nesting_depth(text)
+        if depth > max_depth:
+            raise Unsendable(f"{label} {depth} levels deep; a job holds at most {max_depth}, as Ruby reads JSON")
     # Look for long numbers with substring searches first, because a regular expression takes ten times as long.
     may_be_large = b"0e000" in normalized_text or b"0e+000" in normalized_text or _MANY_DIGITS in normalized_text
     if may_be_large and any(math.isinf(float(number)) for number in _FLOAT.findall(without_strings(text))):

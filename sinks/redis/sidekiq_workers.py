@@ -38,7 +38,8 @@ def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) 
         # If `stat:processed` exists, Sidekiq has used this database, and its workers are merely scaled to zero.
         if not live_processes and not read("GET", f"{prefix}stat:processed"):
             for name in read_info(connection, "keyspace"):
-                if name.startswith("db") and processes(number := name.removeprefix("db")):
+                number = name.removeprefix("db")
+                if name.startswith("db") and processes(number):
                     yield WRONG_DATABASE.found(
                         f"Sidekiq runs in Redis database {number}, but not in the sink's database"
                     )

@@ -105,7 +105,8 @@ class StreamSource(Source):
         if self._lease is not None and self._lease.is_lost():
             self._reset_membership()
         try:
-            if (lease := self._lease or self._join()) is not None:
+            lease = self._lease or self._join()
+            if lease is not None:
                 self._flush_acks_and_releases()
                 self._renew(lease)
             if lease is not None and most:
@@ -117,7 +118,8 @@ class StreamSource(Source):
             elif self._ordered:
                 # A lost reply leaves pending entries that this member has never seen. To keep the order, claim them
                 # before reading new entries. The new epoch invalidates commands that are still in flight.
-                self._reclaim_cursor, self._epoch = b"0-0", self._epoch + 1
+                self._reclaim_cursor = b"0-0"
+                self._epoch += 1
             if "NOTURN" not in error.reason:
                 raise
         self._owner.wake.wait(wait_s)
@@ -183,7 +185,8 @@ class StreamSource(Source):
             self._check_at = started_at + CHECK_INTERVAL_S / 4
             return None
         self._lease = BrokerLease(started_at + BrokerLease.SHARE * self._lease_s, time.monotonic())
-        self._reclaim_cursor, self._renew_at = b"0-0", started_at + self._lease_s / 3
+        self._reclaim_cursor = b"0-0"
+        self._renew_at = started_at + self._lease_s / 3
         return self._lease
 
     def _create_group(self) -> None:
@@ -226,13 +229,10 @@ class StreamSource(Source):
             self._leased.pop(entry_id, None)
         self._to_acknowledge = []
         for consumer in set(self._to_release.values()):
-            for ids in _chunks(
-                [
-                    entry_id
-                    for entry_id, name in self._to_release.items()
-                    if name == consumer and entry_id in self._leased
-                ]
-            ):
+            held_ids = [
+                entry_id for entry_id, name in self._to_release.items() if name == consumer and entry_id in self._leased
+            ]
+            for ids in _chunks(held_ids):
                 arguments = self._with_deliveries(ids)
                 # Forget the entries first, because another member may take them even if the reply is lost.
                 for entry_id in ids:
@@ -291,10 +291,8 @@ class StreamSource(Source):
         for position, raw_fields in entries.items():
             owner, prior_deliveries = candidates[position]
             record = self._record_of(lease, position, raw_fields, prior_deliveries + 1)
-            record.crashes, record.may_be_repeated = (
-                prior_deliveries,
-                prior_deliveries > 0 or owner == IN_DOUBT_CONSUMER.encode(),
-            )
+            record.crashes = prior_deliveries
+            record.may_be_repeated = prior_deliveries > 0 or owner == IN_DOUBT_CONSUMER.encode()
             records.append(record)
         return records
 
@@ -313,7 +311,8 @@ class StreamSource(Source):
         key_text = None if key is None else text_of(key)
         try:
             if data is None:
-                raise (Unreadable if claims_our_format(fields) else Foreign)("it has no payload")
+                error_class = Unreadable if claims_our_format(fields) else Foreign
+                raise error_class("it has no payload")
             return record_of(fields, key_text, data, headers, lease, position)
         except Unreadable as error:
             if data is None:
@@ -325,7 +324,8 @@ class StreamSource(Source):
             else:
                 headers |= {text: text_of(entry[name]) for name, text in _FIELDS.items() if name in entry}
             entry_id = position.decode()
-            location, identity = f"stream {self._stream}, entry {entry_id}", f"redis:{self._stream}:{entry_id}"
+            location = f"stream {self._stream}, entry {entry_id}"
+            identity = f"redis:{self._stream}:{entry_id}"
             raw_record = RawRecord(location, identity, key_text, data, headers, int(entry_id.partition("-")[0]))
             return plain_record(error, raw_record, self._subscription.foreign_kind, lease, position)
 

@@ -98,9 +98,10 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
 
     def source(self, subscription: Subscription, owner: Owner) -> Source:
         config = self.config
-        reader = RedisStreamSink(self.config)
+        reader = RedisStreamSink(config)
         stream, *other_streams = subscription.destinations_or(config.options.stream.text, config.name, "stream")
-        if other_streams or not is_stream_name(stream) or (subscription.destinations and {"*", "?"} & {*stream}):
+        is_pattern = bool(subscription.destinations) and ("*" in stream or "?" in stream)
+        if other_streams or not is_stream_name(stream) or is_pattern:
             raise BadOption(
                 "consume", f"one stream in destinations, and a local sink for each further one: {EXPECTED_STREAM}"
             )
@@ -202,7 +203,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         return bytes(entries[0][0]) if entries else b"0-0"
 
     def check_window(self, wanted: Wanted) -> None:
-        if self.sole_destination is None and (wanted.depth or wanted.age or self.location.kind == "cluster"):
+        needs_one_stream = wanted.depth or wanted.age or self.location.kind == "cluster"
+        if self.sole_destination is None and needs_one_stream:
             raise BadOption("window", "a window only with one stream for all messages (on one server: or memory alone)")
 
     def waiting(self, wanted: Wanted) -> Load:
@@ -242,7 +244,9 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
             # Redis does not know the lag before version 7 or after deletions, and a bad ENTRIESREAD makes it wrong. So
             # count the entries, in a script that avoids transferring them.
             lag = self.fence.read(stream, request("EVAL", _COUNT_SCRIPT, 1, stream, start, wanted.depth))
-        return None if lag is None else min(lag, length), int(first_unread[0][0].split(b"-")[0]) / 1000
+        unread = None if lag is None else min(lag, length)
+        oldest_ms = int(first_unread[0][0].split(b"-")[0])
+        return unread, oldest_ms / 1000
 
 
 def _encode_entry(message: Message, max_bytes: int) -> tuple[bytes, int]:
@@ -259,7 +263,7 @@ def _encode_entry(message: Message, max_bytes: int) -> tuple[bytes, int]:
     count = 8
     if message.key is not None:
         key = message.key.encode()
-        packed = packed + _KEY_FORMAT % (len(key), key)
+        packed += _KEY_FORMAT % (len(key), key)
         count = 10
     if not message.headers:
         return packed, count

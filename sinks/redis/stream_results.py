@@ -48,7 +48,8 @@ class StreamTracker(Tracker):
         if self._stream is None:
             return
         groups = self._read_groups(self._stream)
-        if (missing_groups := [name for name in self._groups if name not in groups]) or not groups:
+        missing_groups = [name for name in self._groups if name not in groups]
+        if missing_groups or not groups:
             name = f' "{missing_groups[0]}"' if missing_groups else ""
             raise SinkUnavailable(
                 f'stream "{self._stream}" has no consumer group{name}, and a new one may skip the first jobs. Start '
@@ -65,7 +66,8 @@ class StreamTracker(Tracker):
             return []
         # Read the groups before their pending lists, so that an entry delivered in between does not look acknowledged.
         groups = self._read_groups(destination)
-        results = [FINISHED if groups else JobResult("unknown", "the stream has no consumer group")] * len(jobs)
+        default_result = FINISHED if groups else JobResult("unknown", "the stream has no consumer group")
+        results = [default_result] * len(jobs)
         first_id = min((job.position for job in jobs), key=_id_as_int)
         for name in self._groups or groups:
             group = groups.get(name)

@@ -44,9 +44,9 @@ class Location:
 
     def is_same_database(self, other: Location) -> bool:
         """Return whether both URLs name the same database. One shared sentinel or node is enough."""
-        return str(self) == str(replace(other, addresses=self.addresses)) and (
-            self.kind == "server" or not {*self.addresses}.isdisjoint(other.addresses)
-        )
+        if str(self) != str(replace(other, addresses=self.addresses)):
+            return False
+        return self.kind == "server" or not {*self.addresses}.isdisjoint(other.addresses)
 
     def overridden_by(self, client: Mapping[str, Any]) -> Location:
         """Return this location with the database and address from a sink's `client` table, which take precedence.

@@ -69,7 +69,9 @@ class ClusterQueues(ClusterServers):
             elif time.monotonic() > deadline:
                 outcome = _NO_TIME
             elif error := self._add_to_queue(queue_jobs, key, add):
-                errors[node], is_in_doubt, outcome = error, is_in_doubt or error.unknown, Defer(error.reason, queue)
+                errors[node] = error
+                is_in_doubt = is_in_doubt or error.unknown
+                outcome = Defer(error.reason, queue)
                 if error.unknown and batch.receipts is not None:
                     batch.receipts.in_doubt.update(batch.messages[position].id for position in queue_jobs)
             else:
@@ -96,7 +98,9 @@ class ClusterQueues(ClusterServers):
             key = batch.messages[position].key
             if self._config.ordered and key is not None:
                 round_number, queue = last_call_by_key.get(key, call)
-                call = last_call_by_key[key] = round_number + (queue != job.queue), job.queue
+                if queue != job.queue:
+                    round_number += 1
+                call = last_call_by_key[key] = (round_number, job.queue)
             calls[call].append(position)
 
         def call_order(call: tuple[int, str]) -> tuple[int, bool]:
@@ -110,12 +114,8 @@ class ClusterQueues(ClusterServers):
         slot = slot_of(key)
         wait_replicas = self._config.options.wait_replicas
         try:
-            add(
-                jobs,
-                partial(self._cluster.call, slot),
-                self._cluster.replicas(slot) if wait_replicas is None else wait_replicas,
-                key,
-            )
+            replicas = self._cluster.replicas(slot) if wait_replicas is None else wait_replicas
+            add(jobs, partial(self._cluster.call, slot), replicas, key)
         except SinkUnavailable as error:
             self._cluster.drop(slot)
             return error
