@@ -62,8 +62,9 @@ class TaskMaker(EntryMaker):
             content_types=options.content_types,
         )
         # An ordered sink does not hold back an early task, because the later messages of its key would wait too.
-        if not self._config.ordered and (seconds := early_s(message, document["headers"])):
-            raise NotYet(seconds)
+        wait_s = 0.0 if self._config.ordered else early_s(message, document["headers"])
+        if wait_s:
+            raise NotYet(wait_s)
         fields = self._fields(message, document["properties"], fifo=destination.endswith(".fifo"))
         document["properties"].pop("message_attributes", None)
         text = text_of(document, client)
@@ -84,7 +85,8 @@ class TaskMaker(EntryMaker):
         prefix = self._options.prefix
         url = None
         if client and self._queue == CHOSEN_BY_TASK:
-            prefix = prefix if client.prefix is None else client.prefix
+            if client.prefix is not None:
+                prefix = client.prefix
             url = client.queue_url
         queue = destination_of(message, url or queue_for_celery(name, prefix))
         if not is_queue(queue):
@@ -105,9 +107,8 @@ class TaskMaker(EntryMaker):
         if task_options.message_attributes:
             fields["MessageAttributes"] = task_options.model_dump(exclude_none=True)["message_attributes"]
         # As with kombu, tasks without a group share the group "default", and so keep their order.
-        default_group = (
-            "default" if fifo and not (self._options.group or message.key) else self._group_of(message, fifo)
-        )
+        shares_group = fifo and not (self._options.group or message.key)
+        default_group = "default" if shares_group else self._group_of(message, fifo)
         if group := task_options.MessageGroupId or default_group:
             fields["MessageGroupId"] = legal_group(group)
         delay = task_options.DelaySeconds if task_options.delay_seconds is None else task_options.delay_seconds

@@ -36,8 +36,10 @@ class EntryMaker(entries.EntryMaker):
 
     def make(self, message: Message, position: int, claimed_us: int) -> entries.Entry:
         entry = super().make(message, position, claimed_us)
-        if self._schedule and (delay := _delay(message, claimed_us, entry.destination.endswith(".fifo"))):
-            entry.fields["DelaySeconds"] = delay
+        if self._schedule:
+            delay = _delay(message, claimed_us, entry.destination.endswith(".fifo"))
+            if delay:
+                entry.fields["DelaySeconds"] = delay
         return entry
 
     def destination_of(self, message: Message) -> str:
@@ -54,7 +56,9 @@ class EntryMaker(entries.EntryMaker):
 
     def _in_region(self, queue: str) -> str:
         """Return `queue`. Raises `Unsendable` if it is the URL or ARN of a queue outside the sink's region."""
-        if ":" in queue and (expected := region_mismatch(queue, self._region)):
+        if ":" not in queue:
+            return queue
+        if expected := region_mismatch(queue, self._region):
             raise Unsendable(f"queue: expected {expected}")
         return queue
 

@@ -157,10 +157,13 @@ def region_mismatch(queue: str, region: str | None) -> str | None:
     # An emulator's ARNs may have any word as their region.
     if region is None or queue_region is None or not re.fullmatch(_REGION, queue_region):
         return None
-    if queue_region != (region := region.removeprefix("fips-").removesuffix("-fips")):
+    region = region.removeprefix("fips-").removesuffix("-fips")
+    if queue_region != region:
         return f"a queue in the sink's region, {region}, and not in {queue_region}: each region needs a sink of its own"
-    if queue.startswith("arn:") and (partition := partition_of(region)) not in (None, queue.split(":")[1]):
-        return f"an ARN that begins with arn:{partition}:, as all in {region} do"
+    if queue.startswith("arn:"):
+        partition = partition_of(region)
+        if partition not in (None, queue.split(":")[1]):
+            return f"an ARN that begins with arn:{partition}:, as all in {region} do"
     return None
 
 

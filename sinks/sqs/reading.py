@@ -48,15 +48,16 @@ class Reader(NamedTuple):
         headers = dict(original.attributes)
         fields: dict[str, Any] = {name: headers.pop(name) for name in _FIELDS if name in headers}
         is_ours = claims_our_format(fields)
-        key = group if not is_ours or (self.groups_are_keys and group != fields["message_id"]) else None
+        is_group_the_key = not is_ours or (self.groups_are_keys and group != fields["message_id"])
+        key = group if is_group_the_key else None
         try:
-            return record_of(
-                fields, key, _unpack(original.body, headers) if is_ours else original.body, headers, lease, handle
-            )
+            data = _unpack(original.body, headers) if is_ours else original.body
+            return record_of(fields, key, data, headers, lease, handle)
         except Unreadable as error:
+            location = f"queue {self.queue}, message {message['MessageId']}"
             # `identity` must be the same at each delivery. So it leaves out the queue, which a configuration may
             # specify by name, URL or ARN.
-            location, identity = f"queue {self.queue}, message {message['MessageId']}", f"aws:{original.id}"
+            identity = f"aws:{original.id}"
             raw_record = RawRecord(location, identity, key, original.body, original.attributes, original.time_ms)
             return plain_record(error, raw_record, self.foreign_kind, lease, handle)
 
@@ -69,8 +70,10 @@ def _raw_message_of(message: Mapping[str, Any]) -> _RawMessage:
         for name, attribute in raw_attributes.items()
     }
     # Never unwrap a relay's own message, because its payload may itself be an SNS notification.
-    if not claims_our_format(attributes) and '"TopicArn"' in body and (sns_message := _unwrap_notification(body)):
-        return sns_message
+    if not claims_our_format(attributes) and '"TopicArn"' in body:
+        sns_message = _unwrap_notification(body)
+        if sns_message:
+            return sns_message
     return _RawMessage(
         message["MessageId"], int(message.get("Attributes", {}).get(SENT_AT, 0)), body.encode(), attributes
     )

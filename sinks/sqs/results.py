@@ -117,7 +117,8 @@ class SqsTracker(Tracker):
         if queue not in self._counts:
             try:
                 # Count the queue before its dead-letter queue, so that a message that moves meanwhile is not missed.
-                counts, dead_counts = self._client().counts(queue), self._read_dead_letters(queue)
+                counts = self._client().counts(queue)
+                dead_counts = self._read_dead_letters(queue)
             except AwsError as error:
                 raise SinkUnavailable(str(error), unknown=False) from error
             self._counts[queue] = _Counts(counts.visible + counts.in_flight, counts.delayed, *dead_counts)
@@ -127,7 +128,9 @@ class SqsTracker(Tracker):
         """Return the number of all messages in the queue's dead-letter queue, and of those in flight."""
         client = self._client()
         url = client.destination(queue).address
-        if not (arn := json.loads(client.attributes(url).get("RedrivePolicy") or "{}").get("deadLetterTargetArn")):
+        policy = json.loads(client.attributes(url).get("RedrivePolicy") or "{}")
+        arn = policy.get("deadLetterTargetArn")
+        if not arn:
             return 0, 0
         # A dead-letter queue must be in the same account as its source queue, so their URLs differ only in the name.
         counts = client.counts(f"{url.rpartition('/')[0]}/{arn.rpartition(':')[2]}")

@@ -100,9 +100,10 @@ class SqsSource(Source):
         self._delete_and_release()
         self._renew_leases()
         most = min(most, max(self._fetch_bytes // self._message_bytes, 1))
-        while (capacity := most - len(self._fetched_records) - self._requested_count) > 0 and self._may_receive(
-            capacity
-        ):
+        while True:
+            capacity = most - len(self._fetched_records) - self._requested_count
+            if capacity <= 0 or not self._may_receive(capacity):
+                break
             self._receive(min(capacity, MAX_ENTRIES))
         if not self._fetched_records:
             self._owner.wake.wait(wait_s)
@@ -224,7 +225,8 @@ class SqsSource(Source):
     def _handle_responses(self) -> None:
         for future in [future for future in self._calls if future.done()]:
             on_end = self._calls.pop(future)
-            if isinstance(error := future.exception(), AwsError):
+            error = future.exception()
+            if isinstance(error, AwsError):
                 self._error = f"queue {self._queue}: {error}"
                 on_end(None)
             else:
@@ -239,15 +241,16 @@ class SqsSource(Source):
 
     def _may_receive(self, capacity: int) -> bool:
         """Return whether to start a receive. A second one starts only in a backlog, and only for a full batch."""
-        return not self._receives or (
-            self._has_backlog and capacity >= MAX_ENTRIES and self._receives < self._in_flight
-        )
+        if not self._receives:
+            return True
+        return self._has_backlog and capacity >= MAX_ENTRIES and self._receives < self._in_flight
 
     def _receive(self, limit: int) -> None:
         started_at = time.monotonic()
 
         def on_received(response: Mapping[str, Any] | None) -> None:
-            self._requested_count, self._receives = self._requested_count - limit, self._receives - 1
+            self._requested_count -= limit
+            self._receives -= 1
             messages = response.get("Messages", ()) if response else ()
             self._has_backlog = bool(messages)
             note_received(messages, self._owner.observer)
@@ -259,7 +262,8 @@ class SqsSource(Source):
                 self._fetched_records += [self._record_of(message, lease) for message in messages]
                 self._message_bytes = 1 + sum(len(message["Body"]) for message in messages) // len(messages)
 
-        self._requested_count, self._receives = self._requested_count + limit, self._receives + 1
+        self._requested_count += limit
+        self._receives += 1
         self._start_call(
             "receive_message",
             on_received,
@@ -273,7 +277,8 @@ class SqsSource(Source):
     def _record_of(self, message: Mapping[str, Any], lease: BrokerLease) -> Record:
         record = self._reader.record_of(message, lease)
         receives = int(message.get("Attributes", {}).get("ApproximateReceiveCount", 1))
-        record.crashes, record.may_be_repeated = crashes_of(receives, self._max_receives), receives > 1
+        record.crashes = crashes_of(receives, self._max_receives)
+        record.may_be_repeated = receives > 1
         record.may_be_passed_over = self._filters_kinds
         return record
 
@@ -302,14 +307,18 @@ class SqsSource(Source):
     def _delete_and_release(self, *, is_last: bool = False) -> None:
         while self._delayed_deletes and self._delayed_deletes[0][0] <= time.monotonic():
             self._to_delete.append(self._delayed_deletes.popleft()[1])
-        # A partial batch waits until the running deletes have ended, so that it can fill up meanwhile.
-        while len(self._to_delete) >= MAX_ENTRIES or (self._to_delete and (is_last or not self._deletes)):
-            records, self._to_delete = self._to_delete[:MAX_ENTRIES], self._to_delete[MAX_ENTRIES:]
+        while self._to_delete:
+            # A partial batch waits until the running deletes have ended, so that it can fill up meanwhile.
+            if len(self._to_delete) < MAX_ENTRIES and not is_last and self._deletes:
+                break
+            records = self._to_delete[:MAX_ENTRIES]
+            self._to_delete = self._to_delete[MAX_ENTRIES:]
             self._deletes += 1
             entries = [{"Id": str(index), "ReceiptHandle": record.position} for index, record in enumerate(records)]
             self._start_call("delete_message_batch", partial(self._on_deleted, records), Entries=entries)
         while self._to_release:
-            releases, self._to_release = self._to_release[:MAX_ENTRIES], self._to_release[MAX_ENTRIES:]
+            releases = self._to_release[:MAX_ENTRIES]
+            self._to_release = self._to_release[MAX_ENTRIES:]
             self._forget([record for record, _ in releases])
             self._change_visibility({record.position: seconds for record, seconds in releases}, lambda _: None)
 
