@@ -162,7 +162,7 @@ class RabbitConnection(Connection[Publication]):
             self._publisher = _Publisher(await self._new_channel(), drop_unroutable=self._drop_unroutable)
             await self._publisher.start()
         publisher = self._publisher
-        channel = self._publisher.channel
+        channel = publisher.channel
         transfer.publishing(part)
         try:
             async for chunk in in_slices(part):
@@ -265,7 +265,9 @@ class _Publisher:
 
     def publish(self, part: Sequence[Publication], transfer: Transfer) -> None:
         channel = self.channel.pika
-        for message in part if channel.is_open else ():
+        if not channel.is_open:
+            return
+        for message in part:
             channel.basic_publish(
                 message.exchange, message.routing_key, message.body, message.properties, mandatory=True
             )
@@ -283,9 +285,11 @@ class _Publisher:
     def _on_confirm(self, frame: Any) -> None:
         method = frame.method
         confirmed_tag = method.delivery_tag
-        for tag in (
-            list(takewhile(lambda tag: tag <= confirmed_tag, self._unconfirmed)) if method.multiple else [confirmed_tag]
-        ):
+        if method.multiple:
+            tags = list(takewhile(lambda tag: tag <= confirmed_tag, self._unconfirmed))
+        else:
+            tags = [confirmed_tag]
+        for tag in tags:
             if tag not in self._unconfirmed:
                 continue
             message, transfer = self._unconfirmed.pop(tag)
@@ -309,7 +313,7 @@ def _identity(address: Publication | Basic.Return, properties: pika.BasicPropert
 
 def _parameters(config: SinkConfig[RabbitMqOptions], address: Address) -> pika.ConnectionParameters:
     options = config.options
-    location = config.options.location
+    location = options.location
     parameters = pika.ConnectionParameters(
         host=address.host,
         port=address.port,

@@ -76,7 +76,9 @@ class PublicationMaker:
             key = self._dotted.render(message)
         else:  # With the default exchange, the key is a queue name, so dots need no escaping.
             key = self._key_template.render(message, self._config.name)
-        if self._key_template.constant is None and (expected := self._routing_key_problem(key)):
+        if self._key_template.constant is not None:
+            return key  # The constructor has checked it.
+        if expected := self._routing_key_problem(key):
             raise self._key_template.refusal(key, expected)
         return key
 
@@ -122,7 +124,8 @@ class PublicationMaker:
         if self._properties:
             for name, value in properties_of(message, self._properties, self._config.name).items():
                 # A property that the task sets takes precedence over the sink's template.
-                (text_fields if isinstance(value, str) else fixed_fields).setdefault(name, value)
+                fields = text_fields if isinstance(value, str) else fixed_fields
+                fields.setdefault(name, value)
         for name, text in text_fields.items():
             length = len(text.encode())
             if length > MAX_NAME_BYTES:
@@ -159,7 +162,8 @@ class PublicationMaker:
             raise Unsendable(
                 f"expected an exchange for tasks and a routing key, each of at most {MAX_NAME_BYTES} bytes"
             )
-        return key if sink_exchange else f"{key}{VIA}{exchange}", exchange, key
+        destination = key if sink_exchange else f"{key}{VIA}{exchange}"
+        return destination, exchange, key
 
     def _routing_key_problem(self, key: str) -> str | None:
         """Return a description of valid routing keys if `key` is invalid, or else None."""
@@ -189,7 +193,8 @@ def _amqp_headers(headers: dict[str, Any]) -> dict[str, Any]:
     }
     for name in {"argsrepr", "kwargsrepr"} & task_headers.keys():
         # These headers quote the task's arguments, which may contain lone surrogates that UTF-8 cannot encode.
-        task_headers[name] = task_headers[name] and str(task_headers[name]).encode(errors="backslashreplace").decode()
+        if text := task_headers[name]:
+            task_headers[name] = str(text).encode(errors="backslashreplace").decode()
     decoded_headers: dict[str, Any] = decode(json.dumps(task_headers).encode(), (), 'header "celery.headers"')
     return decoded_headers
 
