@@ -24,6 +24,9 @@ def attempt_headers(attempts: int, max_attempts: int | None) -> dict[str, int]:
 def runs_left(headers: Mapping[str, Any]) -> int | None:
     """Return how many more times a consumer may run a job, which is at least 1; None if the job has no limit."""
     max_attempts = headers.get(MAX_ATTEMPTS)
-    if type(max_attempts) is not int or type(attempts := headers.get(ATTEMPTS)) is not int or attempts < 0:
+    if type(max_attempts) is not int:
+        return None
+    attempts = headers.get(ATTEMPTS)
+    if type(attempts) is not int or attempts < 0:
         return None
     return min(max(max_attempts - attempts, 1), MAX_CONSUMER_RUNS)

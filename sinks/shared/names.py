@@ -60,17 +60,18 @@ def name_warnings(options: SinkOptions, kinds: Iterable[str]) -> list[str]:
     invalid_kinds = sorted({kind for kind in kinds if not is_ruby_class(options.name_of(kind))})
     if not invalid_kinds:
         return []
-    rule = 'naming = "PascalCase", or ' * (options.naming != "PascalCase")
+    rule = "" if options.naming == "PascalCase" else 'naming = "PascalCase", or '
     remedy = f'give the sink {rule}names = {{ {listed(invalid_kinds[:1])} = "TheClass" }}'
     return [f"a worker raises NameError for kinds that give no Ruby class: {listed(invalid_kinds)}; {remedy}"]
 
 
 def listed(names: Sequence[str]) -> str:
     """Return the first `MAX_LISTED_KINDS` names in quotes, and the number of the others."""
+    text = ", ".join(map(quoted, names[:MAX_LISTED_KINDS]))
     omitted_count = len(names) - MAX_LISTED_KINDS
-    return ", ".join(map(quoted, names[:MAX_LISTED_KINDS])) + (
-        f" and {omitted_count:,} more" if omitted_count > 0 else ""
-    )
+    if omitted_count > 0:
+        text += f" and {omitted_count:,} more"
+    return text
 
 
 def is_ruby_class(name: str) -> bool:

@@ -34,7 +34,8 @@ class TlsHints(NamedTuple):
 
     def explain_first_connection(self, reason: str, *, uses_tls: bool) -> str:
         """Like `explain`, but also for a timeout or a disconnect. On later connections, those mean an outage."""
-        if (explained := self.explain(reason)) != reason or not _NO_HANDSHAKE.search(reason):
+        explained = self.explain(reason)
+        if explained != reason or not _NO_HANDSHAKE.search(reason):
             return explained
         if uses_tls:
             check = f"has no TLS ({self.plain_scheme}://) or requires {self.certificate_settings}"

@@ -48,7 +48,13 @@ def add_headers(
     packed_headers: dict[str, Any] = {}
     names = sorted(name for name in headers if name != skip)
     if named or ATTEMPTS in headers:
-        names.sort(key=lambda name: 0 if name in named else 2 if name in (ATTEMPTS, MAX_ATTEMPTS) else 1)
+
+        def rank(name: str) -> int:
+            if name in named:
+                return 0
+            return 2 if name in (ATTEMPTS, MAX_ATTEMPTS) else 1
+
+        names.sort(key=rank)
     for name in names:
         text = header_text(headers[name])
         illegal_match = ILLEGAL.search(text)
@@ -75,6 +81,9 @@ def data_type(value: Any, *, arrays: bool) -> str:
         number = Decimal(header_text(value))
         # SQS refuses a `Number` with more than 38 digits, or outside 10^-128 to 10^126.
         digits = "".join(map(str, number.as_tuple().digits)).strip("0")
-        return "Number" if not digits or (len(digits) <= 38 and -128 <= number.adjusted() < 126) else "String"
+        if not digits:
+            return "Number"
+        is_within_limits = len(digits) <= 38 and -128 <= number.adjusted() < 126
+        return "Number" if is_within_limits else "String"
     is_flat_array = isinstance(value, list) and not any(isinstance(item, list | dict) for item in value)
     return "String.Array" if arrays and is_flat_array else "String"

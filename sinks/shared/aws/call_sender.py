@@ -103,8 +103,8 @@ class CallSender:
                 requests.extendleft([entry] for entry in reversed(request))
 
     def _split_requests(self, entries: list[Entry]) -> Iterator[list[Entry]]:
-        request: list[Entry] = []
         limit = self.client.call_limit(self._destination_name)
+        request: list[Entry] = []
         size = 0
         for entry in entries:
             if entry.size > self._destination.limit:
@@ -139,16 +139,16 @@ class CallSender:
                     )
                 return False
             else:
-                self.client.forget(
-                    self._destination_name
-                )  # The cached size limit of the destination may have been lowered.
+                # The cached size limit of the destination may have been lowered.
+                self.client.forget(self._destination_name)
                 result = refused_alone(error, request[0].size, self._destination.limit)
         except Exception as error:  # noqa: BLE001 - whatever else failed, the request may have left
             result = self._ambiguous_failure(request, error)
         else:
             self._apply_response(request, response)
-        for entry in request if result is not None else ():
-            self._results[entry.position] = result
+        if result is not None:
+            for entry in request:
+                self._results[entry.position] = result
         return True
 
     def _apply_response(self, request: list[Entry], response: Mapping[str, Any]) -> None:
@@ -191,7 +191,8 @@ class CallSender:
             self.client.forget(self._destination_name)
         if error.cause in (Cause.THROTTLED, Cause.QUEUE_THROTTLED):
             self.client.concurrency[self._destination_name].throttled()
-        self.has_bad_credentials |= error.cause is Cause.AUTH
+        if error.cause is Cause.AUTH:
+            self.has_bad_credentials = True
         # SQS also reports a queue as missing if the keys may not see it.
         if error.cause in (Cause.DENIED, Cause.KEY, Cause.MISSING):
             self.has_bad_credentials |= self.client.may_have_old_keys()

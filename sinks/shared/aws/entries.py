@@ -102,7 +102,8 @@ class EntryMaker(ABC):
         content = message if self._envelope is None else self._as_event(message)
         body, is_base64 = _body(content)
         stored_size = None
-        if message.headers and (reference := reference_of(message)):
+        reference = reference_of(message) if message.headers else None
+        if reference:
             stored_size = _utf8_length(body)
             body = json_text([POINTER, {"s3BucketName": reference.bucket, "s3Key": reference.key}])
         attributes, size = self._attributes(content, is_base64, stored_size)
@@ -128,7 +129,9 @@ class EntryMaker(ABC):
         options = self._config.options
         # Restore the headers that must be attributes or keep their types. The envelope has moved some headers into the
         # body, and turned the others into text.
-        names = [*options.attributes, *(event.headers if options.attribute_types == "typed" else ())]
+        names = [*options.attributes]
+        if options.attribute_types == "typed":
+            names += event.headers
         originals = {name: message.headers[name] for name in names if name in message.headers and name != CONTENT_TYPE}
         return event._replace(headers={**event.headers, **originals})
 
@@ -177,9 +180,8 @@ class EntryMaker(ABC):
                 for name in TRACE.difference(attribute_values, options.attributes):
                     if headers.get(name):
                         _warn_of_packed_trace(self._config.name, name)
-        size = _utf8_length("".join([*attribute_values, *attribute_values.values()])) + len("String") * len(
-            attribute_values
-        )
+        size = _utf8_length("".join([*attribute_values, *attribute_values.values()]))
+        size += len("String") * len(attribute_values)
         attributes = {name: {"DataType": "String", "StringValue": text} for name, text in attribute_values.items()}
         if stored_size is not None:
             attributes[STORED_SIZE]["DataType"] = "Number"

@@ -69,7 +69,8 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         reserved = (in_flight + 2) // 4 if has_contention else 0
         calls_per_destination = in_flight - reserved
         call_bytes = sys.maxsize
-        if destination is not None and (client := self._client) is not None:
+        client = self._client  # Another thread may discard the client.
+        if destination is not None and client is not None:
             limit = client.concurrency.get(destination)
             calls_per_destination = min(calls_per_destination, limit.calls if limit else in_flight)
             call_bytes = client.call_limit(destination)

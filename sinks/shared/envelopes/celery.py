@@ -54,7 +54,9 @@ class TaskHeaders(BaseModel):
     @model_validator(mode="before")
     @classmethod
     def _refuse_internals(cls, headers: Any) -> Any:
-        if isinstance(headers, dict) and (names := CONTEXT_INTERNALS & headers.keys()):
+        if not isinstance(headers, dict):
+            return headers
+        if names := CONTEXT_INTERNALS & headers.keys():
             raise ValueError(f'expected no "{min(names)}": Celery\'s Context needs that name')
         return headers
 

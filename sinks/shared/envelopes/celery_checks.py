@@ -97,10 +97,12 @@ def _iso_time(text: str, *, always_converted: bool) -> str:
         value = datetime.fromisoformat(text) if _ISO_8601.fullmatch(text) else None
     except ValueError:
         value = None
-    # The conversion overflows on the first and last days of Python's calendar.
-    if value is None or ((always_converted or not value.tzinfo) and not _FIRST_DAY <= value.date() <= _LAST_DAY):
-        raise ValueError(f"expected a time like 2026-01-31T12:00:00+00:00, up to {_LAST_DAY}")
-    return text
+    if value is not None:
+        is_converted = always_converted or not value.tzinfo
+        # The conversion overflows on the first and last days of Python's calendar.
+        if not is_converted or _FIRST_DAY <= value.date() <= _LAST_DAY:
+            return text
+    raise ValueError(f"expected a time like 2026-01-31T12:00:00+00:00, up to {_LAST_DAY}")
 
 
 Eta = Annotated[str, AfterValidator(lambda text: _iso_time(text, always_converted=True))]

@@ -103,7 +103,12 @@ def _convert(converter: Converter, text: str | None, schema: str) -> bytes | Non
     if converter == "string":
         return None if text is None else text.encode()
     is_number = _type_of(schema).startswith("int") and _INTEGER.fullmatch(text or "")
-    quoted = "null" if text is None else text if is_number else _quoted(text)
+    if text is None:
+        quoted = "null"
+    elif is_number:
+        quoted = text
+    else:
+        quoted = _quoted(text)
     return (quoted if converter == "json" else f'{{"schema":{schema},"payload":{quoted}}}').encode()
 
 

@@ -81,12 +81,16 @@ def read_event(document: bytes) -> Event:
 def _members_of(text: str) -> dict[str, str]:
     """Return the text of each member of a JSON object, with the spaces around it. Raises `ValueError`."""
     text = text.strip(_SPACE)
+    if not text.startswith("{"):
+        raise ValueError("no object")
     members = {}
     position = 1
-    while text.startswith("{") and (name := _NAME.match(text, position)):
-        if not (separator := _SEPARATOR.match(text, _end_of_value(text, name.end()))):
+    while name := _NAME.match(text, position):
+        separator = _SEPARATOR.match(text, _end_of_value(text, name.end()))
+        if not separator:
             break
-        members[json.loads(name[1])], position = text[name.start(2) : separator.start(1)], separator.end()
+        members[json.loads(name[1])] = text[name.start(2) : separator.start(1)]
+        position = separator.end()
         if separator[1] == "}":
             if position == len(text):
                 return members
@@ -101,7 +105,8 @@ def _end_of_value(text: str, start: int) -> int:
         # PostgreSQL takes payloads that are nested more deeply than Python can parse.
         depth = 0
         for match in _STRING_OR_BRACKET.finditer(text, start):
-            if not (depth := depth + _DEPTHS.get(match[0], 0)):
+            depth += _DEPTHS.get(match[0], 0)
+            if not depth:
                 return match.end()
         raise
 

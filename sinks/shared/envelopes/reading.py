@@ -71,11 +71,13 @@ def record_of(
             raise Unreadable("its payload is stored elsewhere, and a local sink does not fetch large payloads")
         if event := _event_of(fields, data, headers):
             attributes, data, is_text = event
-            fields, key = _unwrap(attributes, headers), key or _attribute_text(attributes, "partitionkey")
+            fields = _unwrap(attributes, headers)
+            key = key or _attribute_text(attributes, "partitionkey")
         elif "message_id" not in fields or "kind" not in fields:
             raise Foreign("it has no message_id, or no kind")
         job = _pop_job_header(headers)
-        message_id, kind = UUID(fields["message_id"]), fields["kind"]
+        message_id = UUID(fields["message_id"])
+        kind = fields["kind"]
         created_at = fields.get("created_at")
         created_us = (
             (datetime.fromisoformat(created_at) - _EPOCH) // _MICROSECOND if created_at else time.time_ns() // 1000
@@ -88,7 +90,8 @@ def record_of(
         raise Unreadable("its message_id, its created_at or its envelope is malformed") from None
     if not (isinstance(kind, str) and 0 < len(kind) <= 255):
         raise Unreadable("its kind does not have 1 to 255 characters")
-    payload, body = (data, None) if not (is_text or "body" in job) and is_json(data) else (None, data)
+    is_body = is_text or "body" in job or not is_json(data)
+    payload, body = (None, data) if is_body else (data, None)
     # The id is negative so that it matches no outbox row. It is as unique and as stable as the `message_id`.
     numeric_id = -(message_id.int & _ID_BITS)
     values = (numeric_id, kind, job.get("key", key), payload, body, headers, message_id, 1, created_us, ())
@@ -121,7 +124,8 @@ def plain_record(
 def text_of(value: bytes | None) -> str:
     """Return a key, or a header's name or value, as a text that PostgreSQL takes. Binary values stay distinct."""
     try:
-        if "\0" not in (text := value.decode() if value else ""):
+        text = value.decode() if value else ""
+        if "\0" not in text:
             return text
     except UnicodeDecodeError:
         pass

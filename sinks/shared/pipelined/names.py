@@ -19,7 +19,7 @@ MAX_CACHED_KINDS: Final = 1000
 def examples(template: Template, sink: str) -> list[str]:
     """Return sample names that depend only on the template. If a sample is invalid, the configuration is at fault."""
     without_empty_defaults = re.sub(r"\{(?:key|header\.[^{}:]+):\}", "", template.text)
-    return [template.example(sink), without_empty_defaults and Template(without_empty_defaults).example(sink)]
+    return [template.example(sink), Template(without_empty_defaults).example(sink) if without_empty_defaults else ""]
 
 
 class DottedTemplate:

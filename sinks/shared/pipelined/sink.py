@@ -149,7 +149,8 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         end = time.monotonic() + self.config.send_timeout
         reasons = []
         for address in list(self._addresses):
-            if (seconds := end - time.monotonic() if uses_full_timeout else share_s) <= 0:
+            seconds = end - time.monotonic() if uses_full_timeout else share_s
+            if seconds <= 0:
                 break
             self._addresses.rotate(-1)
             try:
@@ -159,7 +160,8 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             loop = ConnectionLoop(f"connection {self.config.name}")
             try:
                 loop.submit(connection.open()).result(seconds)
-                self._link, self._connected_at = (loop, connection), time.monotonic()
+                self._connected_at = time.monotonic()
+                self._link = (loop, connection)
                 self._may_be_slow = False
                 return self._link
             except TimeoutError:
@@ -171,8 +173,8 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
                 if self._link is None:
                     loop.end(connection.close)
         reason = "; ".join(sorted(reasons))
-        options = self.config.options
         if not self._connected_at:
+            options = self.config.options
             schemes = {scheme.tls: name for name, scheme in options.schemes.items()}
             hints = TlsHints(schemes[False], schemes[True])
             reason = hints.explain_first_connection(reason, uses_tls=options.location.tls)
