@@ -63,11 +63,15 @@ def ambiguity(value: object, *, max_days: int = LONGEST // _DAY) -> str | None:
     """
     text = trimmed(value)
     match = re.fullmatch(rf"({NUMBER}) ?(M?)", text)
-    if match is None or not (number := parse_number(match[1])):
+    if match is None:
+        return None
+    number = parse_number(match[1])
+    if not number:
         return None
 
     def reading(unit: str, spelling: str) -> str:
-        return f"{number:,f} {unit}{'s' * (number != 1)} (write {spelling})"
+        noun = unit if number == 1 else f"{unit}s"
+        return f"{number:,f} {noun} (write {spelling})"
 
     if match[2]:
         return f'"{text}" means {reading("minute", f"{number:f}m")}, not {reading("month", f"{number * 30:f}d")}'

@@ -96,7 +96,8 @@ class Template:
 
     def check(self, option: str, sink: str, is_valid: Callable[[str], bool], expected: str) -> None:
         """Raise `BadOption` for `option` unless the template's `example` for the sink named `sink` is a valid name."""
-        if not is_valid(name := self.example(sink)):
+        name = self.example(sink)
+        if not is_valid(name):
             raise BadOption(option, f"{expected}, but this template gives names such as {quoted(name)}")
 
     def __eq__(self, other: object) -> bool:

@@ -54,7 +54,8 @@ LONGEST_QUOTED: Final = 100
 
 def quoted(name: str) -> str:
     """Return a destination's name for an error text: in quotes, in ASCII, and cut after `LONGEST_QUOTED` characters."""
-    return json.dumps(name[:LONGEST_QUOTED]) + "…" * (len(name) > LONGEST_QUOTED)
+    text = json.dumps(name[:LONGEST_QUOTED])
+    return f"{text}…" if len(name) > LONGEST_QUOTED else text
 
 
 _STRING: Final = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')

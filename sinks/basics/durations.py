@@ -56,13 +56,13 @@ def parse_duration(value: object) -> float:
     text = trimmed(value).lower()
     if _MONTHS.search(text):
         raise ValueError('a duration without months, whose length varies: write days, such as "30d"')
-    seconds = (
-        parse_number(text)
-        if _BARE_NUMBER.fullmatch(text)
-        else _parse_iso_8601(text)
-        if text[:1] == "p"
-        else _sum_terms(text)
-    )
+    seconds: Decimal | None
+    if _BARE_NUMBER.fullmatch(text):
+        seconds = parse_number(text)
+    elif text.startswith("p"):
+        seconds = _parse_iso_8601(text)
+    else:
+        seconds = _sum_terms(text)
     if seconds is None:
         raise ValueError('a duration such as "500ms", "30s", "10m", "1h", "7d" or a number of seconds')
     if seconds > LONGEST:
@@ -74,7 +74,8 @@ def trimmed(value: object) -> str:
     """Return a number or a string as trimmed text with collapsed whitespace. Return "" for any other value."""
     if isinstance(value, str):
         return " ".join(value.split()) if len(value) <= _MAX_CHARACTERS else ""
-    return format(Decimal(repr(value)), "f") if isinstance(value, (int, float)) and not isinstance(value, bool) else ""
+    is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
+    return format(Decimal(repr(value)), "f") if is_number else ""
 
 
 def _sum_terms(text: str) -> Decimal | None:
@@ -86,13 +87,14 @@ def _sum_terms(text: str) -> Decimal | None:
     previous_unit = Decimal("Infinity")
     offset = 0
     while offset < len(text):
-        if previous_unit >= DAY and (clock := _CLOCK.fullmatch(text, offset)):
+        clock = _CLOCK.fullmatch(text, offset) if previous_unit >= DAY else None
+        if clock:
             return seconds + Decimal(clock[1]) * _HOUR + Decimal(clock[2]) * _MINUTE + Decimal(clock[3])
         term = _TERM.match(text, offset)
         unit = SECONDS_PER_UNIT.get(term[2]) if term else None
         if term is None or unit is None or unit >= previous_unit:
             return None
-        seconds = seconds + parse_number(term[1]) * unit
+        seconds += parse_number(term[1]) * unit
         previous_unit = unit
         offset = term.end()
     return seconds if text else None

@@ -43,12 +43,16 @@ def is_evident(declared: Declared, sinks: str | None, key: str | None, headers: 
     Args:
         sinks: the message's sink, or several with commas between them.
     """
-    return (
-        UNSEEN.isdisjoint(declared)
-        and ("sink" not in declared or {*(sinks or "").split(",")} <= {*declared["sink"].split(",")})
-        and ("key" not in declared or key is not None)
-        and all(name in headers for name in declared.get("headers", ()))
-    )
+    if not UNSEEN.isdisjoint(declared):
+        return False
+    if "sink" in declared:
+        message_sinks = {*(sinks or "").split(",")}
+        declared_sinks = {*declared["sink"].split(",")}
+        if not message_sinks <= declared_sinks:
+            return False
+    if "key" in declared and key is None:
+        return False
+    return all(name in headers for name in declared.get("headers", ()))
 
 
 def missing(declared: Declared, sink: str, key: str | None, headers: Mapping[str, Any]) -> Declared:

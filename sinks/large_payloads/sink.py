@@ -191,7 +191,8 @@ class LargePayloadSink(Sink, Uploading, Examined):
         upload.result = message = _without_references(message)
         # Leave an unsendable message to the sink, which rejects it unless the fence shows an earlier delivery.
         with suppress(Unsendable, UnicodeError):
-            if isinstance(body := self._referring.body_of(message), Defer):
+            body = self._referring.body_of(message)
+            if isinstance(body, Defer):
                 upload.result = body
             else:
                 upload.pending = body
@@ -231,7 +232,8 @@ class LargePayloadSink(Sink, Uploading, Examined):
                 result = outage or NOT_SENT
             if isinstance(result, Defer):
                 outcomes[position] = result
-                outage = result if result.destination == self._url else outage
+                if result.destination == self._url:
+                    outage = result
             else:
                 messages[position] = result
         messages_to_send = [messages[position] for position in outcomes.undecided()]
@@ -246,7 +248,9 @@ class LargePayloadSink(Sink, Uploading, Examined):
 
     def _retry_if_too_large(self, message: Message, outcome: Outcome, threshold: int) -> Outcome:
         """Return the sink's outcome, or a `Retry` if the broker found the message too large and a reference may fit."""
-        if not (isinstance(outcome, Reject) and outcome.too_large and message.data) or _is_above(message, threshold):
+        if not (isinstance(outcome, Reject) and outcome.too_large):
+            return outcome
+        if not message.data or _is_above(message, threshold):
             return outcome
         self._threshold = min(self._threshold, _size(message) - 1)
         return Retry(f"to be sent by reference: {outcome.reason}", counted=False)

@@ -96,8 +96,10 @@ class SinkContract(ABC):
     def arrived(self, messages: Sequence[Message]) -> Sequence[Received]:
         """Return the broker's copies once there are as many as `messages`, or after 10 seconds."""
         deadline = time.monotonic() + 10
-        while len(received := self.received()) < len(messages) and time.monotonic() < deadline:
+        received = self.received()
+        while len(received) < len(messages) and time.monotonic() < deadline:
             time.sleep(0.05)
+            received = self.received()
         return received
 
     def assert_arrived(self, messages: Sequence[Message]) -> None:
@@ -264,7 +266,10 @@ class SinkContract(ABC):
             outcomes = self.outcomes_or_error(sink, messages, stopping=lambda: next(check_count) > 0)
         assert not isinstance(outcomes, Exception)
         delivered = [msg for msg, outcome in zip(messages, outcomes, strict=True) if outcome == DELIVERED]
-        assert 0 < len(delivered) < len(messages) if self.works_long else delivered == messages
+        if self.works_long:
+            assert 0 < len(delivered) < len(messages)
+        else:
+            assert delivered == messages
         assert {type(outcome) for outcome in outcomes} <= {Delivered, Defer}
         self.assert_arrived(delivered)
 

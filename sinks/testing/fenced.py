@@ -50,7 +50,9 @@ class FencedSinkContract(SinkContract):
         self.assert_arrived(stalled.messages)
 
     def test_any_of_several_earlier_claims_may_have_delivered(self) -> None:
-        first, second, third = message(1), message(2), message(3)
+        first = message(1)
+        second = message(2)
+        third = message(3)
         sent_batch = batch([first])
         stalled_batch = batch([second, third])
         retries = [
