@@ -91,7 +91,8 @@ class LeftBehind(NamedTuple):
 
 def left_behind(database: Database, changes: Difference) -> Iterator[LeftBehind]:
     """Count the messages that the new routes of `changes` leave in their old sinks. Only those sinks are read."""
-    old, new = ([route._asdict() for route in routes] for routes in (changes.replaced, changes.wanted))
+    old = [route._asdict() for route in changes.replaced]
+    new = [route._asdict() for route in changes.wanted]
     params = {"old": json.dumps(old, ensure_ascii=False), "new": json.dumps(new, ensure_ascii=False)}
     for sink in changes.narrowed:
         try:
@@ -101,7 +102,8 @@ def left_behind(database: Database, changes: Difference) -> Iterator[LeftBehind]
             continue
         for kind, to_sink, messages, scheduled, dead, has_copies, copied_to in rows:
             words = ["relay", "messages", "move", "--sink", sink, "--kind", kind, "--to-sink", to_sink, "--as-routed"]
-            words += ["--copies"] if has_copies and to_sink not in copied_to else []
+            if has_copies and to_sink not in copied_to:
+                words.append("--copies")
             command = shlex.join(words) if to_sink and messages else None
             yield LeftBehind(sink, kind, to_sink, messages, scheduled, dead, command)
 
@@ -115,7 +117,10 @@ def check_not_replaced(query: Query, settings: Settings, changes: Difference) ->
 
     A file that was edited after the later apply is accepted, because the edit is a deliberate revert.
     """
-    if not changes or not (rows := query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})):
+    if not changes:
+        return
+    rows = query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})
+    if not rows:
         return
     seconds = rows[0][0]
     file = settings.sources.file
@@ -202,7 +207,8 @@ def add_missing(database: Database, settings: Settings, sinks: Collection[str], 
             changes = additions(partial(conn.execute, binary=True))
             _write(conn, changes)
             schedules.store(conn, changes.schedules)
-            audit.record(conn, len(lines := changes.summary()), changes=lines)
+            lines = changes.summary()
+            audit.record(conn, len(lines), changes=lines)
 
     if planned_changes := additions(database.query):
         check_consent(database.query, planned_changes, NO_CONSENT)
@@ -296,7 +302,8 @@ def _apply(
         _write(conn, changes)
         schedules.store(conn, changes.schedules)
         _remember(conn, changes)
-        audit.record(conn, len(lines := changes.summary()), changes=lines)
+        lines = changes.summary()
+        audit.record(conn, len(lines), changes=lines)
     return changes
 
 

@@ -8,7 +8,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import product
+from itertools import chain, product
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from relay.admin.ownership import AdoptionRow, OwnedName, Owners, Query, read_adoptions
@@ -112,7 +112,7 @@ class Difference:
     @property
     def shortened(self) -> list[tuple[SinkRow, SinkRow | None]]:
         """The old and new row of each sink whose history gets shorter, ends, or goes with the sink."""
-        return [(old, new) for old, new in self.sinks if old and (old.history or 0) > ((new and new.history) or 0)]
+        return [(old, new) for old, new in self.sinks if old and _retention_s(old) > _retention_s(new)]
 
     @property
     def replaced(self) -> list[RouteRow]:
@@ -131,6 +131,11 @@ class Difference:
 
     def __bool__(self) -> bool:
         return bool(self.sinks or self.routes or self.schedules or self.adoptions)
+
+
+def _retention_s(sink: SinkRow | None) -> float:
+    """Return the seconds for which a sink keeps delivered messages; 0 without a history or a sink."""
+    return sink.history if sink and sink.history else 0
 
 
 def _summary(old: Any, new: Any) -> str:
@@ -166,7 +171,8 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     service = settings.service
     all_sinks = list(map(SinkRow._make, query(statement("admin/apply/configured_sinks"))))
     has_services = bool(service) or any(sink.service for sink in all_sinks)
-    if (all_sinks or service) and not settings.sinks and not (has_services and _retires_service(settings)):
+    lacks_sinks = bool(all_sinks or service) and not settings.sinks
+    if lacks_sinks and not (has_services and _retires_service(settings)):
         raise UsageError("expected sinks in the configuration, got none: is it the right file, and where it should be?")
     sinks = [_sink_row(sink, service) for sink in settings.sinks.values()]
     routes = [RouteRow(route.kind, route.sink, *route.share, route.shadow) for route in settings.routes]
@@ -216,7 +222,7 @@ def _sink_row(sink: SinkSettings, service: str | None) -> SinkRow:
         sink.schedule_ahead_s,
         sink.strict,
         sink.awaits_consumers,
-        sink.history and round(sink.history, 6),
+        None if sink.history is None else round(sink.history, 6),
         sink.fair_by,
         service,
     )
@@ -258,14 +264,12 @@ def _digest(service: str | None, *tables: Iterable[SinkRow | RouteRow | Schedule
 
     Unset columns are left out, so that a column added by a new release does not change the hash.
     """
-    rows = [
-        json.dumps(
-            {name: float(value) if isinstance(value, int) else value for name, value in row._asdict().items() if value},
-            sort_keys=True,
-        )
-        for table in tables
-        for row in table
-    ]
+    rows = []
+    for row in chain.from_iterable(tables):
+        columns = {
+            name: float(value) if isinstance(value, int) else value for name, value in row._asdict().items() if value
+        }
+        rows.append(json.dumps(columns, sort_keys=True))
     if service:
         rows.append(service)  # Services without rows must have different hashes too.
     return hashlib.sha256("\n".join(sorted(rows)).encode()).digest()
@@ -275,16 +279,19 @@ def _with_history_kept(new_sinks: list[SinkRow], kept_sinks: list[SinkRow]) -> l
     sinks = {sink.name: sink for sink in new_sinks}
     for old in kept_sinks:
         new = sinks.get(old.name, old)
-        sinks[old.name] = new._replace(history=max(old.history or 0, new.history or 0) or None)
+        sinks[old.name] = new._replace(history=max(_retention_s(old), _retention_s(new)) or None)
     return list(sinks.values())
 
 
 def _switches(old_routes: list[RouteRow], new_routes: list[RouteRow], ordered_sinks: set[str]) -> list[PlannedSwitch]:
-    lost, gained = _only_in(old_routes, new_routes), _only_in(new_routes, old_routes)
+    lost = _only_in(old_routes, new_routes)
+    gained = _only_in(new_routes, old_routes)
     switches: dict[tuple[str, str], PlannedSwitch] = {}
     for (old_sink, old_kinds), (new_sink, new_kinds) in product(lost, gained):
         buckets = lost[old_sink, old_kinds] & gained[new_sink, new_kinds]
-        if buckets and old_sink != new_sink and {old_sink, new_sink} <= ordered_sinks and overlap(old_kinds, new_kinds):
+        if not buckets or old_sink == new_sink:
+            continue
+        if {old_sink, new_sink} <= ordered_sinks and overlap(old_kinds, new_kinds):
             switch = switches.setdefault((old_sink, new_sink), PlannedSwitch(old_sink, set(), new_sink, set(), set()))
             switch.old_kinds.add(old_kinds)
             switch.new_kinds.add(new_kinds)
@@ -307,12 +314,16 @@ def overlap(first_pattern: str, second_pattern: str) -> bool:
 
     It may wrongly return True, but never wrongly False. In a sink switch, that only makes keys wait a little.
     """
-    a, b = (re.split(r"[*?]", pattern) for pattern in (first_pattern, second_pattern))
-    return (a[0].startswith(b[0]) or b[0].startswith(a[0])) and (a[-1].endswith(b[-1]) or b[-1].endswith(a[-1]))
+    first = re.split(r"[*?]", first_pattern)
+    second = re.split(r"[*?]", second_pattern)
+    prefixes_agree = first[0].startswith(second[0]) or second[0].startswith(first[0])
+    suffixes_agree = first[-1].endswith(second[-1]) or second[-1].endswith(first[-1])
+    return prefixes_agree and suffixes_agree
 
 
 def _changes(old_rows: Iterable[T], new_rows: Iterable[T]) -> list[RowChange[T]]:
-    old, new = _by_key(old_rows), _by_key(new_rows)
+    old = _by_key(old_rows)
+    new = _by_key(new_rows)
     changes = [RowChange(old.get(key), new.get(key)) for key in sorted({*old, *new})]
     return [change for change in changes if change.old != change.new]
 

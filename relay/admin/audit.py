@@ -78,7 +78,8 @@ def record(conn: Connection[Any], changed: int, **details: Any) -> None:
     Args:
         details: further metadata to store with the command's options. It must contain no secret.
     """
-    if changed and (action := _action.get()):
+    action = _action.get()
+    if changed and action:
         row = {**action, "host": socket.gethostname(), "changed": changed}
         if details:
             row["filter"] = json.dumps(json.loads(row["filter"]) | details, ensure_ascii=False)
@@ -98,7 +99,8 @@ def change(database: Database, sql: LiteralString, params: dict[str, Any]) -> li
 
 def acting_user() -> str:
     """Return the user of the current `acting` block, or else of the operating system."""
-    return str((_action.get() or {}).get("os_user") or os_user())
+    action = _action.get() or {}
+    return str(action.get("os_user") or os_user())
 
 
 def os_user() -> str:

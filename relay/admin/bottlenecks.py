@@ -37,9 +37,11 @@ The value is well below 1, because even a CPU-bound process waits for round trip
 STARVED_CPU: Final = 0.2
 """If this fraction of the workers' time is CPU time, the rest may be spent waiting for a core."""
 SLOW_S = 0.02
+"""The seconds from which a round trip is slow, after allowing `MESSAGE_S` for each of its messages."""
 VERY_SLOW_S = 0.25
+"""The seconds from which a round trip is very slow, after the same allowance."""
 MESSAGE_S = 0.0002
-"""The seconds from which a round trip is slow, or very slow, after allowing `MESSAGE_S` for each of its messages."""
+"""The seconds that each message may add to a round trip."""
 
 
 class TopKey(NamedTuple):
@@ -55,7 +57,8 @@ def is_behind(sink: SinkStats) -> bool:
     """Return whether the sink is late although it can deliver. A pause or an outage has its own explanation."""
     is_down = not sink.working_relays or (sink.unavailable_destinations and not sink.delivered)
     is_late = sink.due > 0 and sink.oldest_due_seconds > BEHIND_S
-    if (backlog := sink.backlog) and backlog.polling and backlog.polling.cause in ("sink", "moves"):
+    backlog = sink.backlog
+    if backlog and backlog.polling and backlog.polling.cause in ("sink", "moves"):
         # The size counts too, because the age of rows without times is only a minimum.
         is_late = is_late or backlog.oldest_row_seconds > BEHIND_S or backlog.rows >= LARGE_BACKLOG
     return is_late and sink.paused is None and not is_down
@@ -68,10 +71,10 @@ def diagnose(
     if not is_behind(sink):
         return None
     loads = []
-    top_key = None
     for (report,) in database.query(statement("telemetry/bottlenecks/loads"), {"sink": sink.name}):
         with suppress(ValidationError):
             loads.append(Load.model_validate_json(report))
+    top_key = None
     # The keys of a backlog in a broker cannot be sampled.
     if any(load.keeps_order for load in loads) and not (sink.consume and sink.consume.lag):
         rows = database.query(
@@ -79,7 +82,8 @@ def diagnose(
         )
         top_key = TopKey(*rows[0]) if rows else None
     bottleneck = judge(loads, top_key, read_limit_states(database, [sink.name]).get(sink.name))
-    if (backlog := sink.backlog) and backlog.rows:
+    backlog = sink.backlog
+    if backlog and backlog.rows:
         if bottleneck.cause == "unknown" and backlog.polling and backlog.polling.cause == "moves":
             remedy = "Check the table's indexes and triggers, and whether the relays get enough CPU"
             bottleneck = Bottleneck(cause="slow_table", evidence=backlog.polling.text, remedy=remedy)
@@ -113,17 +117,14 @@ def judge(loads: Sequence[Load], top_key: TopKey | None, limit: LimitState | Non
         is_sink_bound = total.busy_slots >= DOMINANT_FRACTION * total.slots
         is_database_bound = not is_sink_bound and total.database_s >= DOMINANT_FRACTION * len(loads)
     else:
-        is_sink_bound, is_database_bound = (
-            part >= max(DOMINANT_FRACTION * working_s, 0.5) for part in (total.send_s, total.database_s)
-        )
+        dominant_s = max(DOMINANT_FRACTION * working_s, 0.5)
+        is_sink_bound = total.send_s >= dominant_s
+        is_database_bound = total.database_s >= dominant_s
     # While slots are free, a few busy keys can limit throughput together, so a smaller share counts as hot.
     hot_share = 0.2 if total.slots and not (is_sink_bound or is_database_bound) else DOMINANT_FRACTION
     is_busy = max(working_s, total.busy_slots) >= 0.5
-    hot_key = (
-        top_key
-        if top_key and is_busy and top_key.messages >= max(hot_share * top_key.sampled, MIN_HOT_MESSAGES)
-        else None
-    )
+    is_hot = top_key is not None and top_key.messages >= max(hot_share * top_key.sampled, MIN_HOT_MESSAGES)
+    hot_key = top_key if is_busy and is_hot else None
     # A busy process inflates every time that it measures, and a hot key keeps its worker busy with any database.
     slow_s = VERY_SLOW_S if hot_key or cpu >= BUSY_CPU or total.cpu_s >= STARVED_CPU * working_s else SLOW_S
     if is_database_bound and total.database_s >= total.queries * slow_s + total.messages * MESSAGE_S:
@@ -151,7 +152,8 @@ def _rate_limit(total: Load, relays: int, limit: LimitState | None) -> Bottlenec
         return None
     # Workers with slow sends never wait for the rate, although it decides the size of their batches.
     is_at_rate = limit.waits and limit.rate and total.messages >= 0.8 * (limit.slowed_to or limit.rate)
-    if not is_at_rate and total.limited_s < (0.2 if limit.waits else DOMINANT_FRACTION) * relays:
+    min_limited_fraction = 0.2 if limit.waits else DOMINANT_FRACTION
+    if not is_at_rate and total.limited_s < min_limited_fraction * relays:
         return None
     evidence = (
         f"The sink sends {total.messages:,.1f} messages per second, and {limit.waits or 'mostly waits for its limit'}"
@@ -195,11 +197,8 @@ def _add_trend(bottleneck: Bottleneck, sink: SinkStats, previous_stats: StoredSt
     if _has_comparable_size(sink) and not _has_comparable_size(previous_sink):
         return
     now = previous_stats.at + previous_stats.age_seconds
-    recent_sizes = [
-        sample
-        for sample in (previous_sink.bottleneck.sizes if previous_sink.bottleneck else ())
-        if sample[0] > now - TREND_S
-    ]
+    previous_sizes = previous_sink.bottleneck.sizes if previous_sink.bottleneck else ()
+    recent_sizes = [sample for sample in previous_sizes if sample[0] > now - TREND_S]
     bottleneck.sizes = [*recent_sizes, (previous_stats.at, previous_sink.backlog_size)]
     sampled_at, size = bottleneck.sizes[0]
     change = sink.backlog_size - size
@@ -211,5 +210,10 @@ def _add_trend(bottleneck: Bottleneck, sink: SinkStats, previous_stats: StoredSt
         return
     # A small change of an estimate may be the sample's error.
     if now > sampled_at and (sink.is_exact("due") or abs(change) > 0.02 * size):
-        bottleneck.trend = "growing" if change > 0 else "shrinking" if change < 0 else "steady"
+        if change > 0:
+            bottleneck.trend = "growing"
+        elif change < 0:
+            bottleneck.trend = "shrinking"
+        else:
+            bottleneck.trend = "steady"
         bottleneck.growth_per_second = round(change / (now - sampled_at), 2)

@@ -56,4 +56,9 @@ def crowding(database: Database, settings: Settings) -> str | None:
 def _pool_threads(sink: SinkSettings) -> int:
     """Return the number of a sink's threads that use the pool."""
     fetchers = 0 if sink.source is None else sink.workers
-    return sink.peak_workers + fetchers + bool(sink.window) + sink.awaits_consumers
+    threads = sink.peak_workers + fetchers
+    if sink.window:
+        threads += 1
+    if sink.awaits_consumers:
+        threads += 1
+    return threads

@@ -132,9 +132,9 @@ def count(database: Database, filters: Filters) -> int:
 
 def named(database: Database, filters: Filters) -> list[DeadMessage]:
     """Return the dead messages that `filters` names by id or message_id, unless its other filters exclude them."""
-    return (
-        [message for page in pages(database, filters) for message in page] if filters.ids or filters.message_ids else []
-    )
+    if not (filters.ids or filters.message_ids):
+        return []
+    return [message for page in pages(database, filters) for message in page]
 
 
 def pages(database: Database, filters: Filters, *, after: int = 0) -> Iterator[list[DeadMessage]]:
@@ -203,9 +203,9 @@ def requeue(database: Database, ids: list[int], *, again: bool = False) -> Reque
 
     messages = [message for piece in in_pieces(database, write, ids, seconds=ISOLATE_TIMEOUT_S) for message in piece]
     remaining_ids = list(set(ids) - {message.id for message in messages})
-    dead_count, duplicates = (
-        database.query(statement("admin/dead/not_requeued"), {"ids": remaining_ids})[0] if remaining_ids else (0, 0)
-    )
+    dead_count = duplicates = 0
+    if remaining_ids:
+        dead_count, duplicates = database.query(statement("admin/dead/not_requeued"), {"ids": remaining_ids})[0]
     return Requeued(
         len(messages) + dead_count, [message.id for message in messages], duplicates, dead_count - duplicates, messages
     )
@@ -219,7 +219,8 @@ def count_duplicates(database: Database, filters: Filters) -> int:
     for page in pages(database, filters):
         ids = [message.id for message in page]
         for sink, key, kind, is_taken in database.query(statement("admin/dead/dedupe_keys"), {"ids": ids}):
-            duplicates += is_taken or (sink, key, kind) in seen_keys
+            if is_taken or (sink, key, kind) in seen_keys:
+                duplicates += 1
             seen_keys |= {(sink, key, kind), (sink, key, None)}
     return duplicates
 

@@ -15,6 +15,7 @@ from pydantic import BaseModel, ValidationError
 from relay.admin.apply_plan import Difference, SinkRow, difference
 from relay.admin.ownership import NAME_CONFLICT_REMEDY, SEE_SERVICES, describe_owners
 from relay.admin.routes import RouteRow
+from relay.admin.schedules import ScheduleRow
 from relay.admin.scope import Scope
 from relay.basics.statements import statement
 from relay.config.interpolation import variable_text
@@ -50,8 +51,12 @@ class Drift(BaseModel):
     def text(self, sinks: Collection[str] = ()) -> str:
         """Describe the differences that concern `sinks`, or all of them, with the remedy. Empty if there are none."""
         differences = [text for sink, text in self.differences if not sinks or sink is None or sink in sinks]
-        suffix = [f"and {len(differences) - MAX_DIFFERENCES:,} more"] * (len(differences) > MAX_DIFFERENCES)
-        return f"{'; '.join(differences[:MAX_DIFFERENCES] + suffix)}. {self.remedy}" if differences else ""
+        if not differences:
+            return ""
+        listed = differences[:MAX_DIFFERENCES]
+        if len(differences) > MAX_DIFFERENCES:
+            listed.append(f"and {len(differences) - MAX_DIFFERENCES:,} more")
+        return f"{'; '.join(listed)}. {self.remedy}"
 
 
 def find_drift(database: Database, loaded_settings: BaseSettings, own_relay: str | None = None) -> Drift:
@@ -80,7 +85,8 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
         return Drift(differences=[conflict], remedy=NAME_CONFLICT_REMEDY, applied_at=applied_at)
 
     lacks_sinks = any(new is None for _, new in changes.sinks)
-    is_partial = not is_last and (lacks_sinks or not is_valid or bool(changes.routes and not settings.routes))
+    lacks_routes = bool(changes.routes) and not settings.routes
+    is_partial = not is_last and (lacks_sinks or lacks_routes or not is_valid)
     # If another relay runs the applied configuration, then this configuration is only older or partial.
     is_deployed = any(
         report.is_applied and report.service == settings.service
@@ -99,7 +105,8 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
     misses_sinks = bool(missing_sinks) and not settings.service
     is_long_replaced = bool(replacements) and replacements[0][0] >= ROLLOUT_S
     is_overdue = misses_sinks and is_long_replaced and not _were_just_removed(database, missing_sinks)
-    if (is_rollout or (replacements and is_deployed)) and not is_overdue:
+    is_superseded = bool(replacements) and is_deployed
+    if (is_rollout or is_superseded) and not is_overdue:
         return Drift()
     differences = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
     if is_overdue or (misses_sinks and lacks_sinks):
@@ -145,8 +152,9 @@ def drift_problems(
     except RelayError as error:
         return [f"could not check for configuration drift: {error}"]
     lines = describe_reports(reports, sinks)
-    is_new = local_drift and not any(line.endswith(local_drift) for line in lines)
-    return [*lines, f"the configuration here is not in effect: {local_drift}"] if is_new else lines
+    if local_drift and not any(line.endswith(local_drift) for line in lines):
+        lines.append(f"the configuration here is not in effect: {local_drift}")
+    return lines
 
 
 def _current_reports(database: Database, scope: Scope) -> dict[str, Drift]:
@@ -179,16 +187,10 @@ def _differences(
         may_omit: ignore what the configuration does not mention.
         is_last: True if the last apply was given this configuration.
     """
-    sink: str | None
     pairs: list[Any] = [*changes.routes, *changes.sinks, *changes.schedules]
     for old, new in pairs:
         row = new or old
-        if isinstance(row, RouteRow):
-            share = "" if (row.lo, row.hi) == (0, 100) else f" with share [{row.lo}, {row.hi}]"
-            sink = row.sink
-            title = f"route {row.kind} → {row.sink}{share}"
-        else:
-            sink, title = (row.name, f"sink {row.name}") if isinstance(row, SinkRow) else (None, f"schedule {row.name}")
+        sink, title = _sink_and_title(row)
         if old is None:
             yield sink, f"{title} is missing from the database"
         elif new is None:
@@ -200,7 +202,19 @@ def _differences(
             fields = {names.get(name, name) for name in row._fields if getattr(old, name) != getattr(new, name)}
             if isinstance(row, SinkRow) and may_omit:
                 fields &= settings.sources.at("sinks", row.name).keys()
-            if "history" in fields and is_last and (old.history or 0) > (new.history or 0):
+            has_longer_history = "history" in fields and (old.history or 0) > (new.history or 0)
+            if has_longer_history and is_last:
                 fields.remove("history")  # `apply --keep-history` leaves the longer retention on purpose.
-            if fields := fields - {"shadow"}:
+            fields.discard("shadow")
+            if fields:
                 yield sink, f"{title} differs in {', '.join(sorted(fields))}"
+
+
+def _sink_and_title(row: RouteRow | SinkRow | ScheduleRow) -> tuple[str | None, str]:
+    """Return the sink that a row concerns, if any, and the words that name the row."""
+    if isinstance(row, RouteRow):
+        share = "" if (row.lo, row.hi) == (0, 100) else f" with share [{row.lo}, {row.hi}]"
+        return row.sink, f"route {row.kind} → {row.sink}{share}"
+    if isinstance(row, SinkRow):
+        return row.name, f"sink {row.name}"
+    return None, f"schedule {row.name}"

@@ -115,7 +115,9 @@ def unconditional_ids(selection: Selection) -> list[UUID]:
 
     These ids match even if their messages are no longer in the database.
     """
-    return list(selection.message_ids or ()) if (selection.key, selection.header, selection.kind) == (None,) * 3 else []
+    if (selection.key, selection.header, selection.kind) != (None, None, None):
+        return []
+    return list(selection.message_ids or ())
 
 
 def owners(database: Database, selection: Selection, message_ids: list[UUID]) -> Iterator[tuple[Any, ...]]:
@@ -171,5 +173,6 @@ def history_steps(database: Database, selection: Selection, on_progress: Progres
                 return
             yield Step(lowest, after)
             first_batch = first_batch or lowest
-            previous_percent, percent = percent, 100 * (after - first_batch + 1) // (last_batch - first_batch + 1)
+            previous_percent = percent
+            percent = 100 * (after - first_batch + 1) // (last_batch - first_batch + 1)
             advance(percent - previous_percent)

@@ -47,14 +47,15 @@ def to_message_ids(
     Args:
         since: the earliest time to search in the history, as timestamp text.
     """
-    if ids is None or not (jids := prefixes(ids)):
+    jids = prefixes(ids)
+    if ids is None or not jids:
         return ids
     message_ids = [id for (id,) in database.query(statement(f"admin/jids/{search_in}"), {"jids": jids, "since": since})]
-    return [
-        resolved_id
-        for id in ids
-        for resolved_id in [
-            message_id for message_id in message_ids if isinstance(id, Jid) and prefix(message_id) == prefix(id)
-        ]
-        or [id]
-    ]
+    resolved_ids: list[UUID] = []
+    for id in ids:
+        if isinstance(id, Jid):
+            matches = [message_id for message_id in message_ids if prefix(message_id) == prefix(id)]
+            resolved_ids += matches or [id]
+        else:
+            resolved_ids.append(id)
+    return resolved_ids

@@ -107,7 +107,8 @@ def _outcomes_of_deleted(
             continue
         filter_ids = run.filter.get("ids")
         named_ids = set(map(str, filter_ids)) if isinstance(filter_ids, list) else set()
-        all_suspected |= not named_ids
+        if not named_ids:
+            all_suspected = True
         suspected_ids |= named_ids
         # A message_id may stand for several copies, so only row ids can be compared with the number of changes.
         if run.changed >= len(named_ids) and all(name.isdigit() for name in named_ids):
@@ -118,7 +119,9 @@ def _outcomes_of_deleted(
             return "removed"
         # An application can cancel a message by its dedupe_key, which leaves no audit row.
         is_suspect = all_suspected or (message.has_dedupe_key and not is_served)
-        return "unknown" if is_suspect or {str(message.id), str(message.message_id)} & suspected_ids else "delivered"
+        if is_suspect or str(message.id) in suspected_ids or str(message.message_id) in suspected_ids:
+            return "unknown"
+        return "delivered"
 
     return {message.id: outcome_of(message) for message in messages}
 

@@ -44,7 +44,7 @@ class ScheduleRow(NamedTuple):
     def of(cls, name: str, schedule: Schedule, service: str | None = None) -> ScheduleRow:
         values: dict[str, Any] = dict(schedule)
         values |= {"payload": json_text(schedule.payload), "headers": json_text(schedule.headers)}
-        values["expires_after"] = schedule.expires_after and round(schedule.expires_after, 6)
+        values["expires_after"] = None if schedule.expires_after is None else round(schedule.expires_after, 6)
         return cls(name=name, ordering_key=values.pop("key"), service=service, **values)
 
 
@@ -82,9 +82,8 @@ def read_schedules(database: Database) -> list[ScheduleStatus]:
 
 def _status(row: tuple[Any, ...]) -> ScheduleStatus:
     name, cron, zone, kind, next_s, last_s, *rest = row
-    next_tick, last_tick = (
-        None if seconds is None else datetime.fromtimestamp(seconds, UTC) for seconds in (next_s, last_s)
-    )
+    next_tick = None if next_s is None else datetime.fromtimestamp(next_s, UTC)
+    last_tick = None if last_s is None else datetime.fromtimestamp(last_s, UTC)
     return ScheduleStatus(name, cron, zone, kind, next_tick, last_tick, *rest)
 
 
@@ -126,7 +125,8 @@ def run_now(database: Database, name: str) -> ManualRun:
         ((outcome, message_id),) = conn.execute(
             statement("admin/schedules/run_now"), {"name": name, "tick": tick}
         ).fetchall()
-        audit.record(conn, int(outcome == "written"))
+        if outcome == "written":
+            audit.record(conn, 1)
     return ManualRun(outcome, message_id, tick)
 
 

@@ -68,17 +68,19 @@ def forget(database: Database, table: str, scope: Scope) -> str:
     """
     watched_tables: list[str] = [name for (name,) in database.query(statement("admin/source_tables/names"))]
     requested_name = table.replace('"', "")
-    matches = [
-        name
-        for name in watched_tables
-        if requested_name in (unquoted_name := name.replace('"', ""), unquoted_name.partition(".")[2])
-    ]
+    matches = []
+    for name in watched_tables:
+        unquoted_name = name.replace('"', "")
+        _, _, unqualified_name = unquoted_name.partition(".")
+        if requested_name in (unquoted_name, unqualified_name):
+            matches.append(name)
     # A name with capitals is stored with quotes for a trigger, and without them for an adoption.
     if len({name.replace('"', "") for name in matches}) != 1:
         raise UsageError(f'expected one source table ({nearest(table, matches or watched_tables)}), got "{table}"')
-    for watched in read_adopted(database) if scope.foreign_adoptions else ():
-        if watched.name in matches and not scope.has_adoption(watched.adoption):
-            raise ActionRequired(f"{watched.title} belongs to another service: use that service's configuration")
+    if scope.foreign_adoptions:
+        for watched in read_adopted(database):
+            if watched.name in matches and not scope.has_adoption(watched.adoption):
+                raise ActionRequired(f"{watched.title} belongs to another service: use that service's configuration")
     deleted_rows = [_delete_registrations(database, name) for name in matches]
     if not any(deleted_rows):
         raise ActionRequired(

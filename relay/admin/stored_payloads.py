@@ -133,11 +133,15 @@ class StoredPayloads:
             for message_id in requested_ids or self._message_ids
             if message_id.bytes[6:9] == _REQUEUE_MARKER
         }
+        if origins:
+            searched_ids = None
+        elif everywhere:
+            searched_ids = requested_ids
+        else:
+            searched_ids = self._message_ids
         matches = []
         candidates = []
-        for payload in self._storages[sink].find(
-            None if origins else requested_ids if everywhere else self._message_ids
-        ):
+        for payload in self._storages[sink].find(searched_ids):
             verdict = self._match_by_label(payload)
             if verdict is False:
                 continue
@@ -169,7 +173,9 @@ class StoredPayloads:
         # The message is newer than the selection, unless its writer has set created_at.
         if label.created_us >= self._began_us:
             answers.add(None if payload.message_id in self._message_ids else False)
-        return False if False in answers else None if None in answers else True
+        if False in answers:
+            return False
+        return None if None in answers else True
 
     def _match_by_messages(self, sink: str, objects: list[Payload]) -> None:
         """Record for each object whether it belongs to a selected message.
@@ -182,7 +188,8 @@ class StoredPayloads:
         ids = list({payload.message_id for payload in objects})
         for message_sink, message_id, is_selected, digest in owners(self._database, self._selection, ids):
             if message_sink == sink:
-                (selected_digests if is_selected else other_digests)[message_id].add(digest)
+                digests = selected_digests if is_selected else other_digests
+                digests[message_id].add(digest)
         recognized_ids = {
             payload.message_id for payload in objects if payload.sha256 in selected_digests[payload.message_id]
         }
