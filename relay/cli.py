@@ -141,7 +141,8 @@ def _suggestion(word: str) -> str:
 
     if word == "help":
         return "relay --help lists them"
-    subcommands = [f'"{name}"' for name in EXAMPLES if name.endswith(f" {'requeue' if word == 'retry' else word}")]
+    primary_name = "requeue" if word == "retry" else word
+    subcommands = [f'"{name}"' for name in EXAMPLES if name.endswith(f" {primary_name}")]
     return f"perhaps {' or '.join(subcommands)}" if subcommands else nearest(word, COMMANDS)
 
 
@@ -234,8 +235,10 @@ def main(args: Sequence[str] | None = None) -> NoReturn:
     pid = os.getpid()
     try:
         outcome = _run(words, options)
-        # A usage error may come before click has read --json.
-        as_json = options.as_json or (outcome and "--json" in takewhile("--".__ne__, words))
+        as_json = options.as_json
+        if outcome and not as_json:
+            # A usage error may come before click has read --json.
+            as_json = "--json" in takewhile(lambda word: word != "--", words)
         # The children of `relay run --processes` end here too, and share the parent's output.
         if as_json and os.getpid() == pid:
             _print_document(options, outcome if isinstance(outcome, Failure) else None)
@@ -321,8 +324,11 @@ def _report(error: Exception, *, debug: bool) -> Failure:
     if not isinstance(error, RelayError):
         text = f"{type(error).__name__}: {text} (a bug in relay; --debug prints the traceback)"
     # A failed check reports one problem per line.
-    for line in map(mask_url, lines) if isinstance(error, CheckFailed) else [text]:
-        _print_error(f"Error: {line}")
+    if isinstance(error, CheckFailed):
+        for line in lines:
+            _print_error(f"Error: {mask_url(line)}")
+    else:
+        _print_error(f"Error: {text}")
     return Failure(error.exit_code if isinstance(error, RelayError) else 1, [text])
 
 

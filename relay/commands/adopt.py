@@ -153,12 +153,11 @@ def _print(report: Inventory) -> None:
 def _cells(count: KindCount) -> tuple[str, ...]:
     numbers = (count.due, count.scheduled, count.retrying, count.failed, count.running)
     due, scheduled, retrying, failed, running = (f"{number:,}" for number in numbers)
-    return (
-        *(count.kind or "", count.queue or "", due, scheduled, count.furthest or "", retrying, failed, running),
-        "" if count.per_second is None else f"{count.per_second:.2f}",
-        *(_seconds(age) for age in (count.oldest_seconds, count.age_p50, count.age_p99)),
-        *("" if size is None else f"{size:,}" for size in (count.size_p50, count.size_p99)),
-    )
+    names = (count.kind or "", count.queue or "")
+    rate = "" if count.per_second is None else f"{count.per_second:.2f}"
+    ages = map(_seconds, (count.oldest_seconds, count.age_p50, count.age_p99))
+    sizes = ("" if size is None else f"{size:,}" for size in (count.size_p50, count.size_p99))
+    return (*names, due, scheduled, count.furthest or "", retrying, failed, running, rate, *ages, *sizes)
 
 
 def _seconds(seconds: float | None) -> str:

@@ -52,7 +52,7 @@ def plan(
     """
     from relay.adopt.planning.plan import Planner
 
-    if as_sql + as_toml + as_json > 1:
+    if [as_sql, as_toml, as_json].count(True) > 1:
         raise UsageError("expected one of --sql, --toml and --json, got several")
     settings = options.base()
     timeout = max(STATEMENT_TIMEOUT_S, settings.database.timeout)
@@ -60,15 +60,11 @@ def plan(
         plans = Planner(database, settings.sources, sink_type).plans(library)
     if as_json:
         print_json({"plans": [asdict(table_plan) for table_plan in plans]})
-    for table_plan in [] if as_json else plans:
-        if as_sql or as_toml:
-            click.echo("\n".join(table_plan.grants) if as_sql else table_plan.configuration)
-            notices = [table_plan.warning, table_plan.problem, *table_plan.existing, *table_plan.questions]
-            notices += [f"Polling needs an index: {index}" for index in table_plan.indexes]
-            for line in [table_plan.problem] if as_sql else notices:
-                if line:
-                    print_notice(one_line(f"{table_plan.table}: {line}"))
-        else:
+    elif as_sql or as_toml:
+        for table_plan in plans:
+            _print_for_file(table_plan, as_sql=as_sql)
+    else:
+        for table_plan in plans:
             _print_plan(table_plan, is_one_of_several=len(plans) > 1 or library is not None)
     if not plans:
         raise CheckFailed(
@@ -81,6 +77,20 @@ def plan(
         raise CheckFailed(
             f"the jobs of {', '.join(table_plan.table for table_plan in failed_plans)} cannot be read, or cannot move"
         )
+
+
+def _print_for_file(table_plan: Plan, *, as_sql: bool) -> None:
+    """Print only the plan's SQL or TOML on standard output, and its notices on standard error."""
+    if as_sql:
+        click.echo("\n".join(table_plan.grants))
+        notices = [table_plan.problem]
+    else:
+        click.echo(table_plan.configuration)
+        notices = [table_plan.warning, table_plan.problem, *table_plan.existing, *table_plan.questions]
+        notices += [f"Polling needs an index: {index}" for index in table_plan.indexes]
+    for line in notices:
+        if line:
+            print_notice(one_line(f"{table_plan.table}: {line}"))
 
 
 def _is_draft(table_plan: Plan) -> bool:
@@ -109,42 +119,65 @@ def _capture_lines(table_plan: Plan) -> list[str]:
     ]
 
 
+def _question_lines(table_plan: Plan) -> list[str]:
+    if not table_plan.guesses:
+        return table_plan.questions
+    advice = "Answer the question of each line that is marked as a guess, and correct the line if it is wrong."
+    return [advice, *table_plan.questions]
+
+
+def _grant_lines(table_plan: Plan, *, is_one_of_several: bool) -> list[str]:
+    lines = [grant for grant in table_plan.grants if grant not in table_plan.trigger]
+    if table_plan.trigger:
+        arguments = [table_plan.table] if is_one_of_several else []
+        command = shlex.join(["relay", "adopt", "plan", *arguments, "--sql"])
+        lines.append(
+            f"-- The rollout also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"
+        )
+    return lines
+
+
+def _staying_lines(table_plan: Plan) -> list[str]:
+    if not table_plan.skipped:
+        return []
+    hint = f'If existing workers will keep running these, set native_workers = "remain" in [adopt.{table_plan.name}].'
+    return [*map(skipped_line, table_plan.skipped), hint]
+
+
+def _change_lines(table_plan: Plan) -> list[str]:
+    lines = list(table_plan.changes)
+    if table_plan.queues:
+        lines.append(f"The new workers must listen to these queues: {', '.join(table_plan.queues)}.")
+    return lines
+
+
+def _bridge_lines(table_plan: Plan) -> list[str]:
+    if not _is_draft(table_plan):
+        return []
+    init = shlex.join(["relay", "init", "--table", table_plan.table])
+    return [f"To bridge the table permanently instead, without a cut-over, run: {init} --sidekiq URL (or --kafka HOST)"]
+
+
 def _print_plan(table_plan: Plan, *, is_one_of_several: bool) -> None:
     version = "" if table_plan.version is None else f", schema version {table_plan.version}"
     waiting = "" if table_plan.waiting is None else f": {counted(table_plan.waiting, 'job')} waiting"
     click.echo(one_line(f"{table_plan.title} in {table_plan.table}{version}{waiting}"))
-    queues = (
-        [f"The new workers must listen to these queues: {', '.join(table_plan.queues)}."] if table_plan.queues else []
-    )
-    remain_hint = [
-        f'If existing workers will keep running these, set native_workers = "remain" in [adopt.{table_plan.name}].'
-    ]
-    command = shlex.join(["relay", "adopt", "plan", *([table_plan.table] if is_one_of_several else []), "--sql"])
-    trigger = [f"-- The rollout also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
-    guesses = ["Answer the question of each line that is marked as a guess, and correct the line if it is wrong."]
     unsent = table_plan.unsent_columns or table_plan.left_behind
-    init = shlex.join(["relay", "init", "--table", table_plan.table])
-    bridge = [
-        f"To bridge the table permanently instead, without a cut-over, run: {init} --sidekiq URL (or --kafka HOST)"
-    ]
     sections = {
         "Read this first": [table_plan.warning] if table_plan.warning else [],
         "Problem": [table_plan.problem] if table_plan.problem else [],
         "Already configured": table_plan.existing,
         "Order of events": _capture_lines(table_plan),
         "Add to relay.toml": table_plan.configuration.splitlines(),
-        "Check": [*(guesses if table_plan.guesses else []), *table_plan.questions],
+        "Check": _question_lines(table_plan),
         "Columns that are not sent": [", ".join(unsent)] if unsent else [],
         "Create, so that polls do not read the whole table": table_plan.indexes,
-        "After relay migrate, grant": [
-            *(grant for grant in table_plan.grants if grant not in table_plan.trigger),
-            *(trigger if table_plan.trigger else []),
-        ],
-        "Jobs that will stay": [*map(skipped_line, table_plan.skipped), *(remain_hint if table_plan.skipped else [])],
+        "After relay migrate, grant": _grant_lines(table_plan, is_one_of_several=is_one_of_several),
+        "Jobs that will stay": _staying_lines(table_plan),
         "Not known": table_plan.unknown,
-        "What changes for the application": [*table_plan.changes, *queues],
+        "What changes for the application": _change_lines(table_plan),
         "Next": table_plan.commands,
-        "Alternative": bridge if _is_draft(table_plan) else [],
+        "Alternative": _bridge_lines(table_plan),
     }
     for title, lines in sections.items():
         if lines:

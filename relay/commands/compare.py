@@ -72,7 +72,9 @@ def compare(
 
     Exit code 3 if a record differs, is missing or would be sent again, or if there was nothing to compare.
     """
-    if pending == (name is not None) or (pending and sink is None):
+    selects_table = name is not None and not pending
+    selects_pending = pending and sink is not None and name is None
+    if not (selects_table or selects_pending):
         raise UsageError("expected an adoption or a table, or else --pending with --sink")
     if switch_steps and name:
         _print_steps(options, name, columns, sink, slot, publication, as_json=as_json)
@@ -98,18 +100,7 @@ def compare(
     if as_json:
         print_json({"sink": sink, "rows": sampled_rows, "equal": is_equal, **asdict(comparison)})
     else:
-        topics_text = f" in {', '.join(comparison.topics)}" if comparison.topics else ""
-        click.echo(
-            one_line(
-                f"{counted(sampled_rows, 'row')}, and {counted(comparison.compared, 'record')} of them{topics_text}"
-            )
-        )
-        for difference in sorted(comparison.differences, key=lambda difference: difference.is_accepted):
-            _print(difference, sink)
-        if is_equal:
-            click.echo("the records are equal in this sample")
-        for limit in comparison.not_checked.values() if comparison.compared else ():
-            click.echo(one_line(f"not checked: {limit}"))
+        _print_comparison(comparison, sink, sampled_rows, is_equal=is_equal)
     if unaccepted_codes:
         raise CheckFailed(f"the records differ: {', '.join(dict.fromkeys(unaccepted_codes))}")
     if not comparison.compared:
@@ -119,11 +110,13 @@ def compare(
 
 
 def _accept(comparison: Comparison, accept: Sequence[str]) -> None:
-    codes = {*accept, *(("formatting", "nulls") if "value" in accept else ())}
+    codes = set(accept)
+    if "value" in accept:
+        codes |= {"formatting", "nulls"}
     for difference in comparison.differences:
-        difference.is_accepted |= difference.code in codes or bool(
-            difference.names and codes.issuperset(_narrow_codes(difference))
-        )
+        accepts_each_name = bool(difference.names) and codes.issuperset(_narrow_codes(difference))
+        if difference.code in codes or accepts_each_name:
+            difference.is_accepted = True
     if accept:
         comparison.not_checked["accepted"] = f"anything that --accept hides: {', '.join(accept)}"
 
@@ -191,7 +184,8 @@ def _read_sample(
 
     if name is not None and name in (settings.sources.at("adopt") or ()):
         adoption = usable_adoption(settings.sources, name)
-        if columns or not (sink := sink or adoption.sink):
+        sink = sink or adoption.sink
+        if columns or not sink:
             raise UsageError(
                 f'expected a sink in [adopt.{name}] or by --sink, and no --column: "{name}" is an adoption; '
                 f"for the trigger, name the table with its schema: {'.'.join(adoption.adapter.table)}"
@@ -230,7 +224,8 @@ def _compare_sample(
                 comparison = sink.compare(rows, topics, with_values=with_values, max_records=max_records)
             except SinkUnavailable as error:
                 raise ActionRequired(f'sink "{settings.name}" cannot be read: {error.reason}') from error
-        if not settings.ordered and (keyed_ids := [row.id for row in rows if row.message.key]):
+        keyed_ids = [] if settings.ordered else [row.id for row in rows if row.message.key]
+        if keyed_ids:
             description = "the sink does not keep the order of their keys"
             comparison.differences.append(
                 Difference("unordered", description, len(keyed_ids), keyed_ids[0], setting='order = "key"')
@@ -242,15 +237,27 @@ def _compare_sample(
     return comparison
 
 
-def _print(difference: Difference, sink: str | None) -> None:
-    lines = [
-        f"{difference.code}{' (accepted)' * difference.is_accepted}: {difference.what}: "
-        f"{counted(difference.rows, 'row')}, such as {difference.example}"
-    ]
-    lines += (
-        [f"  relay:    {difference.ours}", f"  producer: {difference.theirs}"] if difference.ours is not None else []
+def _print_comparison(comparison: Comparison, sink: str | None, sampled_rows: int, *, is_equal: bool) -> None:
+    topics_text = f" in {', '.join(comparison.topics)}" if comparison.topics else ""
+    click.echo(
+        one_line(f"{counted(sampled_rows, 'row')}, and {counted(comparison.compared, 'record')} of them{topics_text}")
     )
-    lines += [f"  {difference.advice}"] if difference.advice and not difference.is_accepted else []
+    for difference in sorted(comparison.differences, key=lambda difference: difference.is_accepted):
+        _print(difference, sink)
+    if is_equal:
+        click.echo("the records are equal in this sample")
+    if comparison.compared:
+        for limit in comparison.not_checked.values():
+            click.echo(one_line(f"not checked: {limit}"))
+
+
+def _print(difference: Difference, sink: str | None) -> None:
+    label = f"{difference.code} (accepted)" if difference.is_accepted else difference.code
+    lines = [f"{label}: {difference.what}: {counted(difference.rows, 'row')}, such as {difference.example}"]
+    if difference.ours is not None:
+        lines += [f"  relay:    {difference.ours}", f"  producer: {difference.theirs}"]
+    if difference.advice and not difference.is_accepted:
+        lines.append(f"  {difference.advice}")
     if difference.names and not difference.is_accepted:
         lines.append(
             f"  to allow only this, pass {shlex.join(f'--accept={code}' for code in _narrow_codes(difference))}"

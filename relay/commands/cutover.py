@@ -181,12 +181,10 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
             f"{counted(jobs, 'job')} did not go back, because the jobs table rejects them ({one_line(rejection)})"
         )
     if counts_after.waiting:
-        hint = (
-            "; --force puts back those that the broker may have"
-            if counts_after.waiting > counts_after.can_return and not force
-            else ""
-        )
-        click.echo(f"{counted(counts_after.waiting, 'message')} stay, and are sent" + hint)
+        text = f"{counted(counts_after.waiting, 'message')} stay, and are sent"
+        if counts_after.waiting > counts_after.can_return and not force:
+            text += "; --force puts back those that the broker may have"
+        click.echo(text)
     if counts_after.dead:
         click.echo(f"{counted(counts_after.dead, 'dead message')} stay: relay dead list --sink {sink}")
     click.echo(
@@ -219,8 +217,10 @@ def finish(options: Globals, name: str, ignore_workers: bool, as_json: bool) -> 
                 failed_gates.append(one_line(f"workers: {concern.text}; correct that, or pass --ignore-workers"))
             else:
                 print_notice(one_line(f"warning: {concern.text}"))
-        if not failed_gates and (jobs := stranded.count_still_reserved(database, name)):
-            failed_gates = [f"reserved: {stranded.still_reserved_message(name, jobs)}"]
+        if not failed_gates:
+            jobs = stranded.count_still_reserved(database, name)
+            if jobs:
+                failed_gates = [f"reserved: {stranded.still_reserved_message(name, jobs)}"]
         if failed_gates:
             raise CheckFailed(f'the cut-over "{name}" is not finished: ' + "\n".join(failed_gates))
         steps.finish(database, name, cutover_status.state, log_details(cutover_status))
@@ -279,7 +279,8 @@ def _cutovers(options: Globals) -> dict[str, bool]:
 
     with database_of(options, "relay cutover") as (database, settings):
         is_finished = started(database)
-    adoptions, planned = (settings.sources.at(section) or () for section in ("adopt", "cutover"))
+    adoptions = settings.sources.at("adopt") or ()
+    planned = settings.sources.at("cutover") or ()
     names = {*planned, *(name for name in is_finished if name in adoptions or not is_finished[name])}
     return {name: name in is_finished for name in sorted(names)}
 

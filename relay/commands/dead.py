@@ -73,7 +73,8 @@ def _filters_from_options(
     from relay.admin.dead import Filters, resolve_time
 
     ids, message_ids = split(params.pop("ids"))
-    since_time, until_time = resolve_time(database, since), resolve_time(database, until)
+    since_time = resolve_time(database, since)
+    until_time = resolve_time(database, until)
     return Filters(
         ids,
         message_ids=jids.to_message_ids(database, message_ids, "dead"),
@@ -133,15 +134,25 @@ def show(options: Globals, id: int | UUID, sink: str | None, payload: bool, as_j
             raise UsageError(f"{copies}: choose one by its id, or with --sink")
         record = find(database, matches[0].id, payload=payload) if matches else None
     if record is None:
-        name = "id" if ids else "jid" if isinstance(id, jids.Jid) else "message_id"
-        condition = f"{'' if sink is None else f'of sink {sink} '}has the {name} {id}"
+        if ids:
+            name = "id"
+        elif isinstance(id, jids.Jid):
+            name = "jid"
+        else:
+            name = "message_id"
+        condition = f"has the {name} {id}"
+        if sink is not None:
+            condition = f"of sink {sink} {condition}"
         raise RelayError(f"no dead message {condition}: it was requeued or discarded, or never was one")
     message, details = record
     absent_fields = {name for name in ("payload", "body") if getattr(details, name) is None}
     fields = {
         name: value for name, value in (message._asdict() | details._asdict()).items() if name not in absent_fields
     }
-    (print_json if as_json else print_fields)(jsonable(fields))
+    if as_json:
+        print_json(jsonable(fields))
+    else:
+        print_fields(jsonable(fields))
 
 
 def _table_row(message: DeadMessage) -> tuple[str, ...]:
@@ -189,7 +200,8 @@ def requeue(
                     requeued += len(batch.ids)
                     duplicates += batch.duplicates
                     locked += batch.locked
-                    watched_messages += batch.messages if wait else ()
+                    if wait:
+                        watched_messages += batch.messages
                     advance(len(page))
             if wait:
                 sinks = options.usable().sinks
@@ -205,7 +217,8 @@ def requeue(
     else:
         verb, number = ("would requeue", matched - duplicates) if dry_run else ("requeued", requeued)
         click.echo(f"{verb} {counted(number, 'message')}")
-        for number, explanation in ((duplicates, WOULD_STAY if dry_run else DUPLICATE), (locked, LOCKED), (gone, GONE)):
+        duplicate_text = WOULD_STAY if dry_run else DUPLICATE
+        for number, explanation in ((duplicates, duplicate_text), (locked, LOCKED), (gone, GONE)):
             if number:
                 click.echo(f"{counted(number, 'message')} {explanation}")
         if outcome:
@@ -274,8 +287,8 @@ def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **para
             with progress("discarded", matched) as advance:
                 for page in pages(database, filters):
                     batch = discard(database, [message.id for message in page])
-                    discarded = discarded + len(batch.ids)
-                    blocked = blocked + batch.blocked
+                    discarded += len(batch.ids)
+                    blocked += batch.blocked
                     advance(len(page))
     blocked = list(dict.fromkeys(blocked))
     if as_json:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 import click
@@ -73,15 +73,13 @@ def find_text(reference: str) -> str:
     path, _, anchor = reference.strip().lower().partition("#")
     name = re.sub(r"^(\.+/)*(docs/)?|\.md$", "", path)
     pages = read_pages()
-    page_names = [name] if name in pages or name in ALIASES else _ending_in(name, pages) or _ending_in(name, ALIASES)
-    locations = [_resolve_alias(page, anchor) for page in page_names]
+    locations = [_resolve_alias(page, anchor) for page in _matching_pages(name, pages)]
     matches = {page: text for page, target_anchor in locations if (text := _section_text(pages[page], target_anchor))}
     if not matches:
         # Searching all pages finds a bare code or alert name, and a section that has moved with its heading.
         target_anchor = anchor or name.rpartition("/")[2]
-        matches = {
-            page: text for page in pages if target_anchor and (text := _section_text(pages[page], target_anchor))
-        }
+        if target_anchor:
+            matches = {page: text for page in pages if (text := _section_text(pages[page], target_anchor))}
     if not matches and len(locations) == 1:
         page = locations[0][0]
         anchors = ", ".join(section.anchor for section in sections(pages[page]))
@@ -91,6 +89,13 @@ def find_text(reference: str) -> str:
     if len(matches) > 1:
         raise UsageError(f'"{reference}" matches several pages; choose one of: {", ".join(matches)}')
     return next(iter(matches.values()))
+
+
+def _matching_pages(name: str, pages: Collection[str]) -> list[str]:
+    """Return the pages, or else the aliases, whose path is `name` or ends in it."""
+    if name in pages or name in ALIASES:
+        return [name]
+    return _ending_in(name, pages) or _ending_in(name, ALIASES)
 
 
 def _ending_in(name: str, pages: Iterable[str]) -> list[str]:

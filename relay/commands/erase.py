@@ -60,7 +60,7 @@ def erase(
         raise UsageError("expected a message_id, --key or --header, got none: --sink and --kind only narrow these")
     context = click.get_current_context()
     reason = context.meta.get(REASON)
-    _refuse_values_in_reason(reason, {"--key": key, "--header": header and str(header[1])})
+    _refuse_values_in_reason(reason, {"--key": key, "--header": str(header[1]) if header else None})
     name, values = (header[0], header_values(header[1])) if header else (None, None)
     if header and values and isinstance(header[1], ExactText):
         values = values[:1]
@@ -90,7 +90,8 @@ def erase(
             if payloads is not None:
                 payloads.note(groups)
                 payloads.search()
-        if (result.erased or (payloads and (payloads.found or payloads.errors))) and not dry_run:
+        may_have_payloads = payloads is not None and bool(payloads.found or payloads.errors)
+        if (result.erased or may_have_payloads) and not dry_run:
             for line in _lines(result.erased):
                 print_notice(line)
             objects = f" and {counted(len(payloads.found), 'stored payload')}" if payloads else ""
@@ -100,8 +101,8 @@ def erase(
         if not dry_run:
             redacted_options = {
                 "message_ids": selection.message_ids,
-                "key": key if key is None else "(erased)",
-                "header": name and f"{name}=(erased)",
+                "key": None if key is None else "(erased)",
+                "header": None if name is None else f"{name}=(erased)",
                 "sink": sink,
                 "kind": kind,
             }

@@ -64,7 +64,8 @@ def batches(descriptor: int) -> Iterator[list[Line]]:
                     batch = []
                     characters = 0
     except BadLine as error:
-        error.first_unwritten_line = batch[0].number if batch else error.first_unwritten_line
+        if batch:
+            error.first_unwritten_line = batch[0].number
         raise
     if batch:
         yield batch
@@ -85,11 +86,13 @@ class _Splitter:
         """Yield the lines that `chunk` completes. An empty chunk is the end of the input."""
         self.ended = not chunk
         *complete, rest = self._decode(chunk).split("\n")
-        for piece in [*complete, rest] if self.ended else complete:
+        if self.ended:
+            complete.append(rest)
+        for piece in complete:
             self._add(piece)
             # When files are joined with `cat`, a byte-order mark can appear at the start of any line.
             line = Line(self._line_number, "".join(self._pieces).removeprefix(BOM).strip(" \t\v\f"))
-            self._line_number = self._line_number + 1
+            self._line_number += 1
             self._pieces = []
             self._line_bytes = 0
             if line.text:
@@ -108,7 +111,8 @@ class _Splitter:
                 return ""
             # Invalid bytes become surrogates, so that `_add` can name their line.
             decoder = codecs.getincrementaldecoder(encoding_of(self._first_bytes))("surrogateescape")
-            self._decoder, chunk = io.IncrementalNewlineDecoder(decoder, translate=True), self._first_bytes
+            self._decoder = io.IncrementalNewlineDecoder(decoder, translate=True)
+            chunk = self._first_bytes
         try:
             return self._decoder.decode(chunk, final=self.ended)
         except UnicodeDecodeError:

@@ -159,7 +159,7 @@ def list_(
             list_jobs(database, filters, limit=limit, after=after, as_json=as_json)
         else:
             warn_of_table_rows(database, filters.sink)
-            matches = listed(database, filters, after=after, limit=limit and limit + 1)
+            matches = listed(database, filters, after=after, limit=None if limit is None else limit + 1)
             print_page(matches, limit, TITLES, _row, as_json=as_json, if_empty="no messages")
 
 
@@ -189,7 +189,10 @@ def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: boo
         )
     if len(matches) > 1:
         print_notice(f"there are more such messages: {copies or 'relay messages list names them all'}")
-    (print_json if as_json else print_fields)(jsonable(matches[0]))
+    if as_json:
+        print_json(jsonable(matches[0]))
+    else:
+        print_fields(jsonable(matches[0]))
 
 
 @messages.command()
@@ -349,8 +352,12 @@ def _change(
     verb, past_verb = verbs
     filters = _required_filters(database, **params)
     tables = warn_of_table_rows(database, filters.sink, advice)
-    # With --yes, skip the count: relays would send more of the messages while it runs.
-    total, filters = (None, written_by_now(database, filters)) if yes and not dry_run else count(database, filters)
+    if yes and not dry_run:
+        # With --yes, skip the count: relays would send more of the messages while it runs.
+        total = None
+        filters = written_by_now(database, filters)
+    else:
+        total, filters = count(database, filters)
     missing_ids = _missing_ids(database, filters)
     if copies := _copies(database, filters):
         print_notice(f"{copies}: this applies to all of them; --sink or an id chooses one")
@@ -401,13 +408,14 @@ def _report(
             }
         )
         return
-    summary, number = (f"would {verb}", matched - results.total()) if dry_run else (past_verb, results["changed"])
-    click.echo(f"{summary} {counted(number, 'message')}")
-    for reason in filter(results.__getitem__, reasons):
-        click.echo(
-            f"{counted(results[reason], 'message')} {'would not be' if dry_run else 'not'} {past_verb}: "
-            f"{reasons[reason]}"
-        )
+    if dry_run:
+        click.echo(f"would {verb} {counted(matched - results.total(), 'message')}")
+    else:
+        click.echo(f"{past_verb} {counted(results['changed'], 'message')}")
+    negation = "would not be" if dry_run else "not"
+    for reason, explanation in reasons.items():
+        if results[reason]:
+            click.echo(f"{counted(results[reason], 'message')} {negation} {past_verb}: {explanation}")
 
 
 def _check_named(
@@ -420,11 +428,8 @@ def _check_named(
             "too late (delivered "
             "or dead), never written, or left out by the filters"
         )
-    if (
-        not dry_run
-        and (filters.ids or filters.message_ids or filters.dedupe_key)
-        and results["changed"] < results.total()
-    ):
+    names_messages = bool(filters.ids or filters.message_ids or filters.dedupe_key)
+    if not dry_run and names_messages and results["changed"] < results.total():
         raise RelayError(f"not all of the named messages were {past_verb}")
 
 
@@ -442,8 +447,10 @@ def _required_filters(
         raise UsageError(
             f"expected ids, a filter or --all, got none: {click.get_current_context().command_path} --help"
         )
-    states = [state for state in states_of if state in (filters.states or states_of)]
-    return replace(filters, states=states) if states_of else filters
+    if not states_of:
+        return filters
+    requested_states = filters.states or states_of
+    return replace(filters, states=[state for state in states_of if state in requested_states])
 
 
 def _copies(database: Database, filters: Filters) -> str | None:

@@ -57,7 +57,8 @@ def reason(*, required: bool = False) -> Decorator:
     """
 
     def remember(ctx: click.Context, _: click.Parameter, text: str | None) -> str | None:
-        line = ctx.meta[REASON] = None if text is None else one_line(text)
+        line = None if text is None else one_line(text)
+        ctx.meta[REASON] = line
         if line == "":
             raise UsageError("expected a reason, got an empty text")
         return line
@@ -114,9 +115,10 @@ def _refuse_ambiguous(text: str) -> None:
     from sinks.quantities import ambiguity
 
     name = _command_name()
-    if name not in READING_COMMANDS and (
-        ambiguity_text := ambiguity(text, max_days=365 if name in DELETING_COMMANDS else 0)
-    ):
+    if name in READING_COMMANDS:
+        return
+    max_days = 365 if name in DELETING_COMMANDS else 0
+    if ambiguity_text := ambiguity(text, max_days=max_days):
         raise click.BadParameter(f"expected an unambiguous value: {ambiguity_text}")
 
 
@@ -213,7 +215,9 @@ paging_options = stacked(
 
 def page_limit(limit: int | None, *, everything: bool, as_json: bool) -> int | None:
     """Return the row limit that `paging_options` and `--all` select, or None for no limit."""
-    return limit or (None if everything or as_json else DEFAULT_LIMIT)
+    if limit:
+        return limit
+    return None if everything or as_json else DEFAULT_LIMIT
 
 
 show_options = stacked(

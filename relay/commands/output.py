@@ -26,8 +26,9 @@ CONFIRM_TIMEOUT_S = 10.0
 
 
 LONGEST_TEXT = 100
+"""The maximum length of a table cell with a kind or key, in characters."""
 LONGEST_ERROR = 500
-"""The maximum lengths of table cells, in characters: for a kind or key, and for an error."""
+"""The maximum length of a table cell with an error, in characters."""
 
 LONGEST_FIELD = 2000
 """The number of characters after which `print_fields` truncates a value. Payloads are printed in full."""
@@ -144,7 +145,8 @@ def print_fields(message: Mapping[str, Any]) -> None:
     width = max(map(len, fields))
     for name, value in fields.items():
         is_payload = name in ("payload", "body")
-        for line in value if isinstance(value, list) else [value]:
+        items = value if isinstance(value, list) else [value]
+        for line in items:
             text = line if isinstance(line, str) else json.dumps(line, ensure_ascii=False)
             click.echo(f"{name:{width}}  {shown(text) if is_payload else _shortened(text)}")
     previous_traceback = None

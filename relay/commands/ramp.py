@@ -42,7 +42,8 @@ def _positive_duration(text: str) -> float:
 
 
 def _percentage(text: str) -> float:
-    if not re.fullmatch(r"(100|\d{1,2}(\.\d+)?) ?%?", text := text.strip()):
+    text = text.strip()
+    if not re.fullmatch(r"(100|\d{1,2}(\.\d+)?) ?%?", text):
         raise click.BadParameter(f'expected a percentage such as 0.5%, got "{cut(text, 100)}"')
     return float(text.rstrip(" %"))
 
@@ -121,11 +122,10 @@ def ramp(
                 else:
                     driver.give_head_start()
                 current_ramp = driver.follow()
-        jobs, advice = (
-            _unfinished_jobs(options, database, current_ramp, sink)
-            if current_ramp.state == "stepped_back"
-            else (None, "")
-        )
+        jobs = None
+        advice = ""
+        if current_ramp.state == "stepped_back":
+            jobs, advice = _unfinished_jobs(options, database, current_ramp, sink)
     _report(current_ramp, jobs, advice, as_json)
 
 
@@ -154,7 +154,8 @@ def _parse_steps(text: str, seconds: float | None) -> list[Step]:
             time = duration(step_time[0]) if step_time else seconds
         except click.BadParameter as error:
             raise UsageError(f"{error_text}: {error.message}") from None
-        if step.share <= (steps[-1].share if steps else 0):
+        previous_share = steps[-1].share if steps else 0
+        if step.share <= previous_share:
             raise UsageError(error_text)
         steps.append(step if time is None else Step(share=step.share, seconds=time))
     return steps
@@ -202,8 +203,10 @@ def _report(ended_ramp: Ramp, jobs: list[MovedJob] | None, advice: str, as_json:
             if len(jobs) > LISTED_JOBS:
                 click.echo(f"To list them all, run: {ended_ramp.resend_command()} --dry-run")
     if as_json or ended_ramp.state == "done":
-        unchecked = ended_ramp.progress.findings("off")
-        text = summary + (f". Not checked: {unchecked}" if unchecked else "") + f". Next: relay cutover status {name}"
+        text = summary
+        if unchecked := ended_ramp.progress.findings("off"):
+            text += f". Not checked: {unchecked}"
+        text += f". Next: relay cutover status {name}"
         job_documents = None if jobs is None else [job.document() for job in jobs]
         print_result(text, {"adoption": name, **ended_ramp.document(), "unfinished": job_documents}, as_json=as_json)
     if advice:

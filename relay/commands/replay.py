@@ -79,20 +79,18 @@ def _abandon(database: Database, target: str, dry_run: bool) -> tuple[dict[str, 
     from relay.history import replay as replays
 
     unfinished_replay = replays.unfinished(database, target)
-    id_and_count = (
-        (unfinished_replay.id, unfinished_replay.messages)
-        if unfinished_replay and dry_run
-        else replays.abandon(database, target)
-        if unfinished_replay
-        else None
-    )
+    if unfinished_replay is None:
+        id_and_count = None
+    elif dry_run:
+        id_and_count = (unfinished_replay.id, unfinished_replay.messages)
+    else:
+        id_and_count = replays.abandon(database, target)
     if id_and_count is None:
         raise UsageError(f'expected an unfinished replay into sink "{target}", got none')
-    text = (
-        f"{'would abandon' if dry_run else 'abandoned'} replay {id_and_count[0]} "
-        f"after {counted(id_and_count[1], 'message')}"
-    )
-    return {"replay": id_and_count[0], "replayed": id_and_count[1]}, text
+    replay_id, message_count = id_and_count
+    verb = "would abandon" if dry_run else "abandoned"
+    text = f"{verb} replay {replay_id} after {counted(message_count, 'message')}"
+    return {"replay": replay_id, "replayed": message_count}, text
 
 
 def _replay(
@@ -125,11 +123,7 @@ def _replay(
     )
     if warning:
         print_notice(f"Warning: {warning}")
-    description = (
-        f'{counted(message_count, "message")} of sink "{replay_run.source}"'
-        + f' into sink "{replay_run.target}"' * bool(params["to_sink"])
-    )
-    description += ", and then give it the live messages too" * replay_run.seeds
+    description = _description(replay_run, message_count, names_target=bool(params["to_sink"]))
     if not dry_run and (replay_run.id or message_count or replay_run.seeds):
         if replay_run.id:
             print_notice(f"continuing replay {replay_run.id} after {counted(replay_run.messages, 'message')}")
@@ -157,6 +151,15 @@ def _replay(
     if replay_run.id:
         warn_if_paused(database, replay_run.target)
     return document, _result_text(replay_run, routes)
+
+
+def _description(replay_run: Replay, message_count: int, *, names_target: bool) -> str:
+    text = f'{counted(message_count, "message")} of sink "{replay_run.source}"'
+    if names_target:
+        text += f' into sink "{replay_run.target}"'
+    if replay_run.seeds:
+        text += ", and then give it the live messages too"
+    return text
 
 
 def _settings_of(options: Globals, sink: str) -> SinkSettings | None:
@@ -205,9 +208,11 @@ def _find_or_build_replay(
     if not database.query(statement("history/replay/sink"), {"sink": sink})[0][0]:
         raise UsageError(f'sink "{sink}" keeps no history: give it a key such as history = "7d", and run relay apply')
     seeds = target != sink and key is None and until is None
-    times = resolve_time(database, since), resolve_time(database, until)
+    since_time = resolve_time(database, since)
+    until_time = resolve_time(database, until)
     pattern = None if kind is None else like(kind)
-    return Replay(None, sink, target, command, pattern, key, *times, None if seeds else horizon(database))
+    last_batch = None if seeds else horizon(database)
+    return Replay(None, sink, target, command, pattern, key, since_time, until_time, last_batch)
 
 
 def _check_times(since: timedelta | datetime | None, until: timedelta | datetime | None) -> None:

@@ -64,7 +64,7 @@ def resend(
         if lost and not dry_run:
             if not yes:
                 unknown = sum(job.result.state == "unknown" for job in lost)
-                risk = f" Those without a result ({unknown:,}) may have run already." * bool(unknown)
+                risk = f" Those without a result ({unknown:,}) may have run already." if unknown else ""
                 confirm(f"Send {counted(len(lost), 'job')} again?{risk}")
             copied, missing = resending.resend(database, name, sink, lost)
             sent = len(copied)

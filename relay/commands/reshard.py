@@ -58,7 +58,9 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
     if settings.shards.get(sink) != shards:
         line = f'order = "key", shards = {shards}' if shards else 'order = "none"'
         print_notice(f"now update the configuration: [sinks.{sink}] {line}")
-    if (old_shards == 0) != (shards == 0):
+    was_ordered = old_shards != 0
+    is_ordered = shards != 0
+    if was_ordered != is_ordered:
         print_notice(
             "relays serve the sink once their configuration matches: change it, then send them SIGHUP or restart them"
         )

@@ -60,18 +60,17 @@ def routes(options: Globals, kind: str | None, sink: str | None, as_json: bool) 
             [{"kind": route.kind, "sink": route.sink, "share": [route.lo, route.hi]} for route in matching_routes]
         )
     elif matching_routes:
-        rows = [
-            (
-                route.kind,
-                route.sink,
-                f"{route.hi - route.lo} %" + f" [{route.lo}, {route.hi}]" * (route.hi - route.lo < 100),
-            )
-            for route in matching_routes
-        ]
+        rows = [(route.kind, route.sink, _share_text(route.lo, route.hi)) for route in matching_routes]
         print_table(("KIND", "SINK", "SHARE"), rows)
     else:
         for_kind = "" if kind is None else f' for kind "{shown(kind)}"'
-        click.echo(f"no routes{for_kind}" + ("" if sink is None else f" to sink {sink}"))
+        to_sink = "" if sink is None else f" to sink {sink}"
+        click.echo(f"no routes{for_kind}{to_sink}")
+
+
+def _share_text(low: int, high: int) -> str:
+    percent = high - low
+    return f"{percent} % [{low}, {high}]" if percent < 100 else f"{percent} %"
 
 
 def _type(settings: BaseSettings, sink: str) -> str | None:

@@ -93,8 +93,9 @@ def run(
         Service(
             settings, options.usable, sinks, drain=drain, http=http, grace=grace_s, stop_timeout=timeout_s, role=role
         ).run(set_up if setup and isinstance(role, Parent) else None)
-    for thread in setup_threads if drain else ():
-        thread.join()
+    if drain:
+        for thread in setup_threads:
+            thread.join()
     if as_json:
         print_json({"stopped": True})
 

@@ -58,9 +58,8 @@ def cancel_jobs(database: Database, filters: Filters, *, yes: bool, dry_run: boo
         if cancelled_jobs and not dry_run:
             print_notice("relay messages list --running shows a cancelled job until it has ended")
     cancelled_ids = {name for job in cancelled_jobs for name in (job.id, job.message_id)}
-    if missing := [
-        str(name) for name in (*(filters.ids or ()), *(filters.message_ids or ())) if name not in cancelled_ids
-    ]:
+    requested_ids = [*(filters.ids or ()), *(filters.message_ids or ())]
+    if missing := [str(name) for name in requested_ids if name not in cancelled_ids]:
         raise RelayError(
             f"expected jobs that are listed as running, got others: {cut(', '.join(missing), LONGEST_ERROR)}; to "
             "cancel a message that waits, leave out --running"

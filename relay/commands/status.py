@@ -147,22 +147,26 @@ def _read(
 
     snapshot = read_status(database)
     messages = {sink.name: sink.due + sink.claimed for sink in snapshot.sinks if sink.known}
-    backlogs = {
-        name: backlog
-        for name in sinks or messages
-        if (backlog := TotalBacklog.of(name, messages.get(name, 0), tables, is_only_sink=[name] == list(messages)))
-    }
+    backlogs = {}
+    for name in sinks or messages:
+        is_only_sink = list(messages) == [name]
+        if backlog := TotalBacklog.of(name, messages.get(name, 0), tables, is_only_sink=is_only_sink):
+            backlogs[name] = backlog
     if not sinks:
         return snapshot, backlogs
     if unknown := set(sinks) - {sink.name for sink in snapshot.sinks}:
         raise unknown_sink(database, min(unknown))
+    return _status_for_sinks(snapshot, sinks), backlogs
+
+
+def _status_for_sinks(snapshot: Status, sinks: Sequence[str]) -> Status:
     return replace(
         snapshot,
         sinks=[sink for sink in snapshot.sinks if sink.name in sinks],
         unavailable=[destination for destination in snapshot.unavailable if destination.sink in sinks],
         limits={name: limit for name, limit in snapshot.limits.items() if name in sinks},
         holds=[hold for hold in snapshot.holds if hold.sink in (None, *sinks)],
-    ), backlogs
+    )
 
 
 def _tables_for_sinks(tables: Sequence[SourceTable], sinks: Sequence[str]) -> list[SourceTable]:
@@ -260,7 +264,8 @@ def _lag_lines(lags: Mapping[str, SourceStats]) -> Iterator[str]:
         group = f'group "{stats.group}"' if stats.group else "its group"
         lag = f"an unknown lag: {stats.reason}" if stats.lag is None else f"a lag of {counted(stats.lag, 'message')}"
         if stats.lag and stats.oldest_seconds is not None:
-            lag += f", the oldest {'about ' * stats.is_age_estimated}{age(stats.oldest_seconds)} old"
+            about = "about " if stats.is_age_estimated else ""
+            lag += f", the oldest {about}{age(stats.oldest_seconds)} old"
         if stats.lost:
             lag += f"; the broker has deleted {counted(stats.lost, 'message')} unread"
         yield one_line(f'{name}: {group} of sink "{stats.source}" has {lag}')
@@ -278,9 +283,8 @@ def _table_line(table: SourceTable) -> str:
         oldest += f", {table.returned_rows:,} due for your existing workers (oldest: {age(table.returned_seconds)})"
     excluded = f", {table.excluded_text}" if table.excluded_rows else ""
     share = "" if table.share is None else f", relays take {table.share}%"
-    return f"{table.title}: {table.state}{share}{backlog}{oldest}{excluded}" + (
-        f": {table.reasons}" if table.reasons else ""
-    )
+    line = f"{table.title}: {table.state}{share}{backlog}{oldest}{excluded}"
+    return f"{line}: {table.reasons}" if table.reasons else line
 
 
 def _schedule_line(schedule: ScheduleStatus) -> str:
@@ -306,7 +310,9 @@ def _adoption_line(report: dict[str, Any]) -> str:
     parts += [
         f"{counted(group['jobs'], 'job')} of {group['kind']} left: {group['reason']}" for group in report["staying"]
     ]
-    return "; ".join([*parts, *([f"waits: {report['waits']}"] if report["waits"] else [])])
+    if report["waits"]:
+        parts.append(f"waits: {report['waits']}")
+    return "; ".join(parts)
 
 
 def _print_lines(*lines: str) -> None:

@@ -40,11 +40,14 @@ def parse_time(text: str, *, future: bool) -> timedelta | datetime:
         return datetime.combine(datetime.now(UTC).date() + timedelta(days=DAY_NAMES[text.lower()]), time(), UTC)
     if _TIME_OF_DAY.fullmatch(text):
         raise ValueError("a time of day with its zone, such as 14:30Z, or a duration with units, such as 14h30m")
-    if (_PAST if future else _FUTURE).fullmatch(text):
+    wrong_direction = _PAST if future else _FUTURE
+    if wrong_direction.fullmatch(text):
         raise ValueError("a time in the future, such as 2h" if future else "a time in the past, such as 2h")
-    relative = (_FUTURE if future else _PAST).fullmatch(text)
+    direction = _FUTURE if future else _PAST
+    relative = direction.fullmatch(text)
+    duration = (relative[1] or relative[2]) if relative else text
     try:
-        return timedelta(seconds=parse_duration(relative[1] or relative[2] if relative else text))
+        return timedelta(seconds=parse_duration(duration))
     except ValueError as duration_error:
         moment = _parse_absolute(text, future)
         if moment is None:
@@ -98,7 +101,8 @@ def _today_at(clock: str, zone: tzinfo, future: bool) -> datetime | None:
     except ValueError:
         return None
     moment = _in_zone(local, zone)
-    if (moment > now) != future:
+    is_future = moment > now
+    if is_future != future:
         other_day = moment + timedelta(days=1 if future else -1)
         raise ValueError(f"a date as well: {moment.isoformat()} (today) or {other_day.isoformat()}")
     return moment
@@ -109,6 +113,11 @@ def _rfc_5322(text: str) -> datetime | None:
     if re.search(r" [0-9]{4}\b", text) and re.search(r" (UTC|GMT|[+-][0-9]{4})( [0-9]{4})?$", text):
         with suppress(ValueError, OverflowError):
             am_pm = re.search(r" ([AP])M ", text)
-            time = parsedate_to_datetime(text.replace(am_pm[0], " ") if am_pm else text)
-            return time.replace(hour=time.hour % 12 + 12 * (am_pm[1] == "P")) if am_pm else time
+            if am_pm is None:
+                return parsedate_to_datetime(text)
+            time = parsedate_to_datetime(text.replace(am_pm[0], " "))
+            hour = time.hour % 12
+            if am_pm[1] == "P":
+                hour += 12
+            return time.replace(hour=hour)
     return None

@@ -51,8 +51,10 @@ def trace(
     from relay.admin.dead import resolve_time
     from relay.history import trace as tracing
 
-    if (message is None) == (key is None):
-        raise UsageError(f"expected either an ID, a MESSAGE_ID or --key, got {'neither' if key is None else 'both'}")
+    if message is None and key is None:
+        raise UsageError("expected either an ID, a MESSAGE_ID or --key, got neither")
+    if message is not None and key is not None:
+        raise UsageError("expected either an ID, a MESSAGE_ID or --key, got both")
     with database_of(options, "relay trace", timeout=SCAN_TIMEOUT_S) as (database, _):
         warn_if_unknown_sink(database, sink)
         warn_of_table_rows(database, sink)
@@ -60,9 +62,8 @@ def trace(
         ids, message_ids = split([] if message is None else [message])
         find = partial(tracing.find, database, id=ids[0] if ids else None, key=key, sink=sink, since=since_time)
         # An application that sets its own jids may have given the same jid to several messages.
-        resolved_ids: Sequence[UUID | None] = jids.to_message_ids(database, message_ids, "anywhere", since_time) or [
-            None
-        ]
+        message_ids = jids.to_message_ids(database, message_ids, "anywhere", since_time)
+        resolved_ids: Sequence[UUID | None] = message_ids or [None]
         traces = [
             message_trace
             for message_id in resolved_ids[: limit + 1]
@@ -78,16 +79,15 @@ def trace(
         print_json({"messages": list(map(_document, traces)), "sinks_without_history": without_history})
         return
     for message_trace in traces:
-        click.echo(
-            f"{message_trace.message_id}  {shown(message_trace.kind or '')}"
-            + (f"  key {shown_key(message_trace.key)}" if message_trace.key else "")
-        )
+        key_text = f"  key {shown_key(message_trace.key)}" if message_trace.key else ""
+        click.echo(f"{message_trace.message_id}  {shown(message_trace.kind or '')}{key_text}")
         for step, time, text in _steps(message_trace):
             click.echo(f"  {step:<10} {_time(time) if time else '':<24}  {one_line(text)}".rstrip())
         click.echo()
     if not traces:
-        filter_text = " since that time" * (since is not None) + ("" if sink is None else f", in sink {shown(sink)}")
-        click.echo(f"no such message waits, is dead, or is in a history{filter_text}")
+        since_text = "" if since is None else " since that time"
+        sink_text = "" if sink is None else f", in sink {shown(sink)}"
+        click.echo(f"no such message waits, is dead, or is in a history{since_text}{sink_text}")
     if without_history:
         names = ", ".join(without_history)
         click.echo(
@@ -103,11 +103,9 @@ def _document(message_trace: Trace) -> dict[str, Any]:
     fields = {
         name: _time(value) if isinstance(value, datetime) else value for name, value in vars(message_trace).items()
     }
-    return fields | {
-        "consumers": None
-        if message_trace.consumers is None
-        else [consumer._asdict() for consumer in message_trace.consumers]
-    }
+    consumers = message_trace.consumers
+    fields["consumers"] = None if consumers is None else [consumer._asdict() for consumer in consumers]
+    return fields
 
 
 def _steps(message_trace: Trace) -> Iterator[tuple[str, datetime | None, str]]:

@@ -251,13 +251,15 @@ def _errors_with_line_numbers(batch: list[Line]) -> Iterator[None]:
 
 
 def _problem_of_line(line: Line, error: RelayError) -> str:
-    if not isinstance(syntax := error.__cause__, json.JSONDecodeError):
+    syntax = error.__cause__
+    if not isinstance(syntax, json.JSONDecodeError):
         return f"line {line.number}: {POSITION.sub('', str(error))}"
     problem = f"line {line.number}: expected JSON with one value per line, got an error at column {syntax.colno}"
     remedy = {"[": "; jq -c '.[]' prints each item of an array as a line", "{": "; jq -c . prints an object as a line"}
     # If a JSON value continues on the next line, the parser fails at the end of this line.
     is_multiline = syntax.pos >= len(line.text) - 1
-    return f"{problem} ({syntax.msg}){remedy.get(line.text[0], '') if is_multiline else ''}"
+    hint = remedy.get(line.text[0], "") if is_multiline else ""
+    return f"{problem} ({syntax.msg}){hint}"
 
 
 def _id_text(message_id: UUID | None) -> str:

@@ -98,7 +98,8 @@ def init(
     if table is not None:
         if jobs or applies:
             raise UsageError("expected --table without --jobs and --apply; to install without asking, pass --yes")
-        with container.reporting_changes(context.obj) if applies_variables else nullcontext():
+        reporting = container.reporting_changes(context.obj) if applies_variables else nullcontext()
+        with reporting:
             set_up_table(context.obj, table, url, force, service=service, **bridge_options)
         if applies_variables:
             container.record_variables(context.obj)
@@ -138,7 +139,9 @@ def _offer_service(options: Globals, file: Path, starter: str) -> None:
     from relay.commands.init.service import ask_for_service_of_starter
 
     settings = options.base()
-    if not settings.service and (service := ask_for_service_of_starter(settings)):
+    if settings.service:
+        return
+    if service := ask_for_service_of_starter(settings):
         _write(file, starter, service, overwrite=True)
 
 

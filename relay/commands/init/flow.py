@@ -187,10 +187,13 @@ class Flow:
 
     def _print_next_steps(self, database: Database, proposal: Proposal, *, is_revised: bool) -> None:
         path = proposal.file.path
-        run = shlex.join(["relay", "run", *(["--config", str(path)] if self.options.config else [])])
+        run = "relay run"
+        if self.options.config:
+            run += f" --config {shlex.quote(str(path))}"
         if is_revised:
             run += ", or restart the relays that are running"
-            if any(map(all, difference(database.query, load(path, os.environ)).sinks)):
+            changes = difference(database.query, load(path, os.environ))
+            if any(change.old and change.new for change in changes.sinks):
                 run = f"relay apply, because a sink's stored settings have changed. Then {run}"
         step = f"set {proposal.name} 10" if proposal.names else f"status {proposal.name}"
         next_steps = migration.NEXT_STEPS if self._migrates(proposal) else NEXT_STEPS

@@ -26,7 +26,8 @@ def parse_service(text: str | None) -> str | None:
     """Return the name in the option `--service`. Raises `UsageError` if it is invalid."""
     if text is None:
         return None
-    if not NAME.fullmatch(name := unquoted(text.strip())):
+    name = unquoted(text.strip())
+    if not NAME.fullmatch(name):
         raise UsageError(f'--service: expected {SERVICE_FORM}, got "{text}"')
     return name
 
@@ -43,8 +44,10 @@ def ask_for_service(database: Database, other_names: Sequence[str]) -> str | Non
         return None
     check_can_name(database)
     used_names = set(read_all_owners(database).values())
-    while problem := _name_problem(name := _ask_for_name(), used_names):
+    name = _ask_for_name()
+    while problem := _name_problem(name, used_names):
         print_notice(problem)
+        name = _ask_for_name()
     return name
 
 

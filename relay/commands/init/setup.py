@@ -129,7 +129,8 @@ def setup_database(options: Globals, settings: BaseSettings) -> Iterator[Databas
 
 def report_remaining(setup: Setup) -> str:
     """Report the tables that were not prepared, and the steps that are left. Return those steps as a script."""
-    script = owner_script(steps := setup.remaining_steps())
+    steps = setup.remaining_steps()
+    script = owner_script(steps)
     for problem in setup.problems.values():
         setup.on_notice(f"Warning: {problem}. Correct that, and then, {RUN_SETUP}")
     if any(step.is_grant for step in steps):
