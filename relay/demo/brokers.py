@@ -67,7 +67,10 @@ def _kafka(consumer: Any) -> Broker:
     def ids() -> Iterator[str]:
         unread_count = count()
         consumer.assign(partitions())
-        while unread_count > 0 and (records := consumer.consume(1000, timeout=5.0)):
+        while unread_count > 0:
+            records = consumer.consume(1000, timeout=5.0)
+            if not records:
+                return
             unread_count -= len(records)
             yield from (short_id(dict(record.headers())["message_id"].decode()) for record in records)
 

@@ -116,7 +116,8 @@ def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Ca
         if jobs - count_handled() <= RAMP_JOBS:
             database.run(statement("demo/demo/add_jobs"), {"first": jobs + 1, "last": jobs + RAMP_JOBS})
             jobs += RAMP_JOBS
-        if (share := steps.running_state(database, SINK).share) != stop_at:
+        share = steps.running_state(database, SINK).share
+        if share != stop_at:
             consume()
         ramp = driver.round()
         if not ramp.is_active:
@@ -129,20 +130,20 @@ def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Ca
                 f"jobs stopped finishing at {share} %, so the ramp returns to {new_share} %; the consumer restarts"
             )
         elif new_share > share:
-            click.echo(
-                f"{share} % was healthy, so the ramp advances to {new_share} %"
-                + "; the demo now stops the consumer" * (new_share == stop_at)
-            )
+            text = f"{share} % was healthy, so the ramp advances to {new_share} %"
+            if new_share == stop_at:
+                text += "; the demo now stops the consumer"
+            click.echo(text)
         return not ramp.is_active
 
     for shares, stop_at, expected in (((10, 50, 100), 50, "stepped_back"), ((50, 100), None, "done")):
         ramp_steps = [Step(share=share, seconds=0.5) for share in shares]
         plan = Plan(steps=ramp_steps, min_jobs=10, max_depth=3 * RAMP_JOBS, max_age=600)
         consume()
-        click.echo(
-            f"starting a ramp with a healthy consumer: relay cutover ramp {SINK} {plan.text()}"
-            + " --restart" * (stop_at is None)
-        )
+        command = f"relay cutover ramp {SINK} {plan.text()}"
+        if stop_at is None:
+            command += " --restart"
+        click.echo(f"starting a ramp with a healthy consumer: {command}")
         with closing(Driver(database, settings.adopt[SINK], settings.sinks[SINK], plan, click.echo)) as driver:
             driver.begin()
             wait_for(partial(run_round, driver, stop_at), "the ramp")

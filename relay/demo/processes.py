@@ -89,7 +89,9 @@ def threads(
 
     def busy() -> bool:
         for run in runs:
-            if run.done() and (error := run.exception()):
+            if not run.done():
+                continue
+            if error := run.exception():
                 raise RelayError(f"{description} failed: {error}") from error
         return not all(run.done() for run in runs)
 
