@@ -113,7 +113,8 @@ class SendTimer:
         """Return whether the sink must start no further message of this send."""
         if self._stopping():
             return True
-        self._cut_at = self._cut_at or time.monotonic() + (2 * SEND_S if self._steady_sends_left else SEND_S)
+        if not self._cut_at:
+            self._cut_at = time.monotonic() + (2 * SEND_S if self._steady_sends_left else SEND_S)
         self._is_cut = time.monotonic() > self._cut_at
         return self._is_cut
 
@@ -129,7 +130,8 @@ class SendTimer:
                 UNSENT if isinstance(outcome, Defer) and outcome.destination is None else outcome
                 for outcome in outcomes
             ]
-            if 0 < (started_count := len(marked_outcomes) - marked_outcomes.count(UNSENT)) < len(marked_outcomes):
+            started_count = len(marked_outcomes) - marked_outcomes.count(UNSENT)
+            if 0 < started_count < len(marked_outcomes):
                 self.limit = started_count
                 self._steady_sends_left = STEADY_SENDS
                 return marked_outcomes
@@ -139,7 +141,9 @@ class SendTimer:
         if self._message_s is not None and not self._message_s / 2 < message_s < 2 * self._message_s:
             # The time per message has changed a lot, so the batch size was not what made the send slow. One slow
             # destination, for example, delays small and large batches alike.
-            self.limit, self._message_s, self._target_s = self._max_messages, None, 2 * seconds
+            self.limit = self._max_messages
+            self._message_s = None
+            self._target_s = 2 * seconds
         elif has_backlog and self._cut_at is None and seconds > self._target_s:
             if slow_send_s is None or seconds < 0.75 * slow_send_s:
                 self.limit = max(1, int(self._target_s / message_s / 2))

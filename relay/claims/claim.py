@@ -97,7 +97,9 @@ class Row(NamedTuple):
     @property
     def bypasses_outage(self) -> bool:
         """True if the message is sent even to an unavailable destination: it is a probe, or a stuck key's retry."""
-        return self.send_limit is not None if self.destination is None else OVERFLOW_MARK not in self.destination
+        if self.destination is None:
+            return self.send_limit is not None
+        return OVERFLOW_MARK not in self.destination
 
     @property
     def must_wait(self) -> bool:
@@ -327,7 +329,9 @@ def claim_of(result: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
     unsent.update({row.id: EXPIRED for row in rows if row.expired})
     messages = messages_of(rows, unsent)
     claim = Claim(token, settings.name, rows, messages, round(result.info["at"] * 1e6), payload_bytes(rows), unsent)
-    claim.ordered, claim.snapshot, claim.shares = settings.ordered, result.snapshot, result.shares
+    claim.ordered = settings.ordered
+    claim.snapshot = result.snapshot
+    claim.shares = result.shares
     if settings.for_handlers and issubclass(settings.sink_class, ForHandlers):
         claim.for_handlers = settings.sink_class.for_handlers
         claim.add_job_headers()

@@ -69,7 +69,9 @@ def _validate(outcome: Any) -> Outcome:
         case Reject(reason):
             return Reject(sanitize(reason), **_tracebacks(outcome))
         case Defer(reason, destination):
-            return Defer(sanitize(reason) or "no reason", sanitize(destination) or None if destination else None)
+            reason = sanitize(reason) or "no reason"
+            name = sanitize(destination) if destination else ""
+            return Defer(reason, name or None)
         case _:
             raise TypeError(f"{type(outcome).__name__} is no outcome")
 
@@ -85,7 +87,9 @@ def _tracebacks(outcome: Traced) -> dict[str, Any]:
 
 
 def _printable(text: str) -> str:
-    return text if text.isprintable() else "".join(character if character.isprintable() else " " for character in text)
+    if text.isprintable():
+        return text
+    return "".join(character if character.isprintable() else " " for character in text)
 
 
 def not_sent(claim: Claim, skipped: Mapping[int, Outcome], *, fenced: bool) -> dict[int, Outcome]:
@@ -172,7 +176,9 @@ def merge_outcomes(
         return outcomes
     sink_outcomes = iter(outcomes)
     all_outcomes = [preset_outcomes.get(index) or next(sink_outcomes) for index in range(len(claim.messages))]
-    for index, message in enumerate(claim.messages if claim.unsent else ()):
+    if not claim.unsent:
+        return all_outcomes
+    for index, message in enumerate(claim.messages):
         is_final = (
             index in preset_outcomes
             or all_outcomes[index] is UNSENT

@@ -94,8 +94,10 @@ class SharedState:
         Faults are a schema mismatch, an open circuit, failing settles, all tried destinations being unavailable, and a
         broker that cannot be read.
         """
-        mismatch = self.mismatch and self.mismatch.reason
-        delivery_error = mismatch or self.circuit.reason or self.circuit.unsettled_reason or self.destinations.blocked
+        mismatch = self.mismatch
+        if mismatch is not None and mismatch.reason:
+            return mismatch.reason
+        delivery_error = self.circuit.reason or self.circuit.unsettled_reason or self.destinations.blocked
         return delivery_error or next(iter(list(self.source_problems.values())), None)
 
 
@@ -205,7 +207,8 @@ class Queue(ABC):
         rows = self._database.query(
             statement("claims/searches/find"), start_params | search_params | {"sampled": SAMPLE_WINDOW}
         )
-        return sorted({hit for row in rows if (hit := SearchHit(*row)).id != search.skip_id}, reverse=True)[:limit]
+        hits = {SearchHit(*row) for row in rows}
+        return sorted([hit for hit in hits if hit.id != search.skip_id], reverse=True)[:limit]
 
     @abstractmethod
     def claim_hits(self, hits: Sequence[SearchHit], token: UUID) -> Claim | None:
@@ -456,7 +459,8 @@ class Queue(ABC):
         """Record the result of `relay.settle_delivered`. Return False if the claim no longer existed."""
         if not result["ended"]:
             return False
-        self._last_settle_try, self._has_history = (token, result["transaction"]), bool(result["has_history"])
+        self._last_settle_try = (token, result["transaction"])
+        self._has_history = bool(result["has_history"])
         self._settle_time_by_server = {result["server"]: result["at"]}
         return True
 
@@ -489,15 +493,13 @@ def _write_undelivered(
         conn.execute(statement("claims/settle/note_arrived"), arrived_params)
     for (delay, reason), rows in settlement.uncounted.items():
         _release(conn, claim, rows, reason=reason, delay=delay)
-    if settlement.rewrites and (unchanged_rows := write_again(conn, claim.sink, settlement.rewrites)):
+    if not settlement.rewrites:
+        return
+    if unchanged_rows := write_again(conn, claim.sink, settlement.rewrites):
         # The messages that could not be rewritten are tried again after a delay. Keyed messages of an ordered sink get
         # no delay and stay ready, because later messages of their key would overtake them.
-        _release(
-            conn,
-            claim,
-            [row for row in unchanged_rows if row.key is None or not claim.ordered],
-            delay=UNCOUNTED_RETRY_S,
-        )
+        delayed_rows = [row for row in unchanged_rows if row.key is None or not claim.ordered]
+        _release(conn, claim, delayed_rows, delay=UNCOUNTED_RETRY_S)
 
 
 def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], **overrides: Any) -> None:
@@ -519,13 +521,16 @@ def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered_rows: S
     receipts = [
         claim.receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered_rows
     ]
+    shards = [row.shard or 0 for row in delivered_rows]
+    raw_positions = [receipt.position for receipt in receipts]
+    positions = [sanitize(position) if position else position for position in raw_positions]
     entries = {
         "sink": claim.sink,
         "ids": _ids(delivered_rows),
-        "shards": [row.shard or 0 for row in delivered_rows],
+        "shards": shards,
         "digests": [receipt.digest for receipt in receipts],
         "destinations": [receipt.destination for receipt in receipts],
-        "positions": [receipt.position and sanitize(receipt.position) for receipt in receipts],
+        "positions": positions,
     }
     conn.execute(statement("claims/settle/write_ledger"), entries)
 

@@ -38,7 +38,8 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         if claim.receipts is not None and not (new_claim.receipts and new_claim.receipts.ledger):
             new_claim.receipts = Receipts(claim.receipts.ledger)
     for claim, ids in parts:
-        if new_claim.receipts is not None and (receipts := claim.receipts) is not None:
+        receipts = claim.receipts
+        if new_claim.receipts is not None and receipts is not None:
             new_claim.receipts.by_id.update(
                 {row_id: receipts.by_id[row_id] for row_id in ids if row_id in receipts.by_id}
             )
@@ -65,10 +66,16 @@ def _describe_move(claim: Claim, is_moved: Sequence[bool]) -> dict[str, Any]:
 def remove(claim: Claim, ids: Collection[int]) -> None:
     """Take these messages and the `waiting` rows out of a claim, in memory."""
     is_kept = [row.id not in ids for row in claim.rows]
-    claim.rows, claim.messages = list(compress(claim.rows, is_kept)), list(compress(claim.messages, is_kept))
+    # Both lists are built before either is stored, so that `rows` and `messages` always match.
+    rows = list(compress(claim.rows, is_kept))
+    messages = list(compress(claim.messages, is_kept))
+    claim.rows = rows
+    claim.messages = messages
+    claim.size = payload_bytes(rows)
+    claim.waiting = []
     # Some of the removed messages may be undelivered. A watermark must not pass those, so `snapshot` is cleared, and
     # the settle of the remaining messages advances no watermark.
-    claim.waiting, claim.size, claim.snapshot = [], payload_bytes(claim.rows), None
+    claim.snapshot = None
 
 
 def columns_of(rows: Sequence[Row], waiting: Sequence[Row] = (), *, ordered: bool) -> dict[str, Any]:

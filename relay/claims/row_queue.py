@@ -34,8 +34,9 @@ class RowQueue(Queue):
         skip_ids: list[int] = []
         for _ in range(MAX_CHOICES):
             choice = self._chooser.choose(limit, skip_ids)
-            if not (choice and (candidates := choice.messages)):
+            if not (choice and choice.messages):
                 break
+            candidates = choice.messages
             result = self._claim_rows(limit, token, chosen=Ctids([message.ctid for message in candidates]))
             if ids := {row.id for row in result.rows}:
                 return result._replace(

@@ -155,10 +155,12 @@ class _SettlementBuilder:
             pass
         elif outcome is UNSENT:
             self.settlement.unsent.append(row)
-            self._ready_keys.update(() if key is None else [key])
+            if key is not None:
+                self._ready_keys.add(key)
         elif row.hold:
             self.settlement.on_hold.setdefault(row.hold, []).append(row)
-            self._parked_keys.update(() if key is None else [key])
+            if key is not None:
+                self._parked_keys.add(key)
         else:
             self._decide(row, key, outcome)
 
@@ -166,11 +168,13 @@ class _SettlementBuilder:
         match outcome:
             case Delivered(was_delivered_before):
                 self.settlement.delivered.append(row)
-                self.settlement.arrived.extend([row] if was_delivered_before else [])
+                if was_delivered_before:
+                    self.settlement.arrived.append(row)
                 self._advance_stuck_key(row, key)
             case Rewrite(options=options):
                 self.settlement.rewrites.append((row, options))
-                self._ready_keys.update(() if key is None else [key])
+                if key is not None:
+                    self._ready_keys.add(key)
                 self._advance_stuck_key(row, key)
             case Retry():
                 self._retry(row, key, outcome)

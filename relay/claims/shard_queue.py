@@ -104,7 +104,8 @@ class ShardQueue(Queue):
         for token, row_id, key in rows:
             if token not in incomplete_tokens:
                 claims.setdefault(token, []).append((row_id, key))
-        has_changed, self._narrowed_claims = claims != self._narrowed_claims, claims
+        has_changed = claims != self._narrowed_claims
+        self._narrowed_claims = claims
         return has_changed
 
     def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
@@ -122,7 +123,9 @@ class ShardQueue(Queue):
             return self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, params, conn)
 
         self._busy_shards = set()
-        for _ in range(0 if self._sizer.without_data else MAX_CHOICES):
+        if self._sizer.without_data:
+            return None
+        for _ in range(MAX_CHOICES):
             choice = self._chooser.choose(limit, busy_shards=self._busy_shards)
             self._busy_shards = choice.view.busy_shards if choice else set()
             if not (choice and choice.messages):
@@ -141,8 +144,9 @@ class ShardQueue(Queue):
         if self._must_share:
             self._share.recount()
             self._shards_per_claim = min(self._shards_per_claim, self._share.limit)
+        self._last_claim_at = time.monotonic()
         # Take the watermarks before the read. Later watermarks could cover commits that the read did not see.
-        self._last_claim_at, snapshot = time.monotonic(), self._watermarks.snapshot
+        snapshot = self._watermarks.snapshot
         if delivered_claim is not None and delivered_claim.snapshot is not None:
             # The settled messages can be skipped, because the claim is made only if their settle succeeds.
             snapshot = snapshot.raised(delivered_claim.snapshot, _last_ids(delivered_claim))
@@ -246,7 +250,9 @@ def _last_ids(claim: Claim) -> dict[int, int]:
     """Return, by shard, the id up to which the claim contains all due messages. The result is empty if the claim may
     have left messages out.
     """
-    return {} if claim.waiting or claim.unsent else {row.shard or 0: row.id for row in claim.rows}
+    if claim.waiting or claim.unsent:
+        return {}
+    return {row.shard or 0: row.id for row in claim.rows}
 
 
 def _remove_out_of_order_rows(claim: Claim) -> None:
@@ -269,7 +275,5 @@ def _remove_out_of_order_rows(claim: Claim) -> None:
             kept_indexes.append(index)
             if row.key is not None and row.id in claim.unsent:
                 dead_keys.add(row.key)
-    claim.rows, claim.messages = (
-        [claim.rows[index] for index in kept_indexes],
-        [claim.messages[index] for index in kept_indexes],
-    )
+    claim.rows = [claim.rows[index] for index in kept_indexes]
+    claim.messages = [claim.messages[index] for index in kept_indexes]

@@ -38,7 +38,8 @@ class ShardShare:
             return
         params = {"sink": self._settings.name}
         ((registered_workers,),) = self._database.query(statement("claims/claims/registered_workers"), params)
-        self.workers, self.limit = max(registered_workers, self._settings.workers), self._settings.shards
+        self.workers = max(registered_workers, self._settings.workers)
+        self.limit = self._settings.shards
         if registered_workers > 1:
             scan_params = {"watermarks": list(self._watermarks.snapshot.after), "highest": _NO_MESSAGE}
             heads = self._database.query(statement("claims/claims/watermarks"), params | scan_params)

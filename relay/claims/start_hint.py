@@ -98,7 +98,8 @@ class StartHint:
         """Force a full scan, and forget all ids, because they may have come from another server."""
         with self._lock:
             self._after_id = self._highest_claimed_id = 0
-            self._full_scan_at, self._full_scan_started = 0.0, -math.inf
+            self._full_scan_at = 0.0
+            self._full_scan_started = -math.inf
 
     def go_back(self, message_id: int) -> None:
         """Make the next scan start at or before this message, which is ready again."""

@@ -31,12 +31,13 @@ def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settl
     followers = [StuckKey(row, counted=False) for row in settlement.waiting]
     entries = [key for key in settlement.stuck_keys if not key.blocked] + followers
     if entries:
+        keep_tokens = [None if entry.reason is None else settlement.unknown for entry in entries]
         message_params = {
             "sink": sink,
             "shards": [entry.row.shard for entry in entries],
             **failure_params(entries),
             "counts": [int(entry.counted) for entry in entries],
-            "keep_token": [None if entry.reason is None else settlement.unknown for entry in entries],
+            "keep_token": keep_tokens,
         }
         conn.execute(statement("claims/settle/wait_messages"), message_params)
     first_by_key: dict[str | None, StuckKey] = {}

@@ -115,7 +115,8 @@ class Destinations:
 
     def bind(self, sink: Sink) -> None:
         """Remember the sink's function that names a message's destination, and set `sole`."""
-        self._name_of, self.sole = sink.destination, sink.sole_destination
+        self.sole = sink.sole_destination
+        self._name_of = sink.destination
         self._has_broker = not isinstance(sink, Concurrent) or sink.has_broker
         self.detect_key_in_name(Message(0, "x", None, b"{}", None, _AnyHeaders(), UUID(int=0), 1, 0))
 
@@ -182,7 +183,8 @@ class Destinations:
                 result.reason = result.reason or outcome.reason
                 if not isinstance(outcome, Skipped):
                     result.refused = True
-                    result.probes += row.bypasses_outage
+                    if row.bypasses_outage:
+                        result.probes += 1
             if row.destination is not None and self._has_stopped_waiting(row.destination, outcome):
                 results.setdefault(row.destination, DestinationResult()).untried += 1
         if is_healthy and not results:
@@ -205,7 +207,8 @@ class Destinations:
                 result = results.setdefault(str(name), DestinationResult())
                 # If a destination refuses only some messages, delivering a new message does not show that it would
                 # accept the parked messages.
-                result.delivered += bool(row.destination or name not in selective_names)
+                if row.destination or name not in selective_names:
+                    result.delivered += 1
                 if row.destination and result.lowest_delivered is None:
                     result.lowest_delivered = row.id
         for name, result in results.items():
@@ -227,7 +230,8 @@ class Destinations:
             new_reasons = dict(old_reasons)
             for name, result in results.items():
                 if result.works:
-                    result.should_log_change = new_reasons.pop(name, None) is not None and self._log_quota.take()
+                    was_unavailable = new_reasons.pop(name, None) is not None
+                    result.should_log_change = was_unavailable and self._log_quota.take()
                 elif result.refused:
                     result.should_log_change = name not in old_reasons and self._log_quota.take()
                     new_reasons[name] = result.reason

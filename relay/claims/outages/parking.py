@@ -86,15 +86,17 @@ def write_destinations(
             _mark_unavailable(conn, destination, result, probe=is_probed)
         if result.is_overflow:
             continue
-        if result.works or (result.delivered and name in POOLS) or (result.untried and not result.refused):
+        has_pool_delivery = result.delivered > 0 and name in POOLS
+        is_inconclusive = result.untried > 0 and not result.refused
+        has_probe_failed = is_probed and not result.delivered
+        if result.works or has_pool_delivery or is_inconclusive:
             _unpark_more(conn, destination, result)
-        elif failures and is_probed and not result.delivered and result.probes > 1:
+        elif failures and has_probe_failed and result.probes > 1:
             # A probe of several messages has failed, but the destination may still work: a sink may stop at the first
             # refusal, and one message can fail a whole batch. So a single message is unparked as a further probe. It is
             # the newest or a random one, in turn.
-            result.lowest_unparked = min(
-                _unpark(conn, destination, _Counts(newest=1) if failures % 2 else _Counts(random=1)), default=None
-            )
+            counts = _Counts(newest=1) if failures % 2 else _Counts(random=1)
+            result.lowest_unparked = min(_unpark(conn, destination, counts), default=None)
 
 
 def unpark_due_destinations(database: Database, destinations: int) -> int:
@@ -108,9 +110,8 @@ def unpark_due_destinations(database: Database, destinations: int) -> int:
         ).fetchall()
         for sink, name, failures in due_destinations:
             destination = {"sink": sink, "destination": name}
-            count = len(
-                _unpark(conn, destination, _probe_counts(name, failures) if failures else _Counts(MIN_UNPARK_MESSAGES))
-            )
+            counts = _probe_counts(name, failures) if failures else _Counts(MIN_UNPARK_MESSAGES)
+            count = len(_unpark(conn, destination, counts))
             conn.execute(
                 statement("claims/destinations/reschedule"), {**destination, "works": False, "unparked": count}
             )
@@ -149,19 +150,19 @@ def _probe_counts(name: str, failures: int) -> _Counts:
     Each probe has the oldest and the newest message. Every second probe, and every probe of `OTHERS`, adds random ones.
     Otherwise a few messages that are always refused could make a working destination look unavailable.
     """
-    return _Counts(1, 1, OTHERS_PROBE_MESSAGES if name == OTHERS else 0 if failures % 2 else PROBE_MESSAGES - 2)
+    if name == OTHERS:
+        return _Counts(oldest=1, newest=1, random=OTHERS_PROBE_MESSAGES)
+    if failures % 2:
+        return _Counts(oldest=1, newest=1)
+    return _Counts(oldest=1, newest=1, random=PROBE_MESSAGES - 2)
 
 
 def _lock_destination(conn: psycopg.Connection[Any], destination: Mapping[str, Any]) -> tuple[int | None, bool]:
     """Lock a destination's row, and return two values. The first is the column `failures`, or None if there is no row.
     The second is True if messages were unparked for the destination and have no outcome yet.
     """
-    return conn.execute(
-        statement("claims/destinations/lock"), {**destination, "max": MAX_PROBE_PAUSE_S}
-    ).fetchone() or (
-        None,
-        False,
-    )
+    row = conn.execute(statement("claims/destinations/lock"), {**destination, "max": MAX_PROBE_PAUSE_S}).fetchone()
+    return row or (None, False)
 
 
 def _mark_unavailable(
@@ -172,7 +173,7 @@ def _mark_unavailable(
         "refused": result.refused,
         "delivered": result.delivered > 0,
         "probe": probe,
-        "failures": int(not result.is_overflow),
+        "failures": 0 if result.is_overflow else 1,
         "parked": result.parked,
     }
     conn.execute(
@@ -204,9 +205,9 @@ def _unpark_more(conn: psycopg.Connection[Any], destination: Mapping[str, Any], 
         # newest messages below the lowest id that was just delivered. If there are none, it starts again at the newest
         # message of the pool.
         counts = _Counts(newest=doubled_count if result.refused else max(doubled_count, MIN_UNPARK_MESSAGES))
-        ids = _unpark(conn, destination, counts._replace(below=result.lowest_delivered or HIGHEST_ID)) or _unpark(
-            conn, destination, counts
-        )
+        ids = _unpark(conn, destination, counts._replace(below=result.lowest_delivered or HIGHEST_ID))
+        if not ids:
+            ids = _unpark(conn, destination, counts)
     else:
         ids = _unpark(conn, destination, _Counts(max(doubled_count, MIN_UNPARK_MESSAGES)))
     result.lowest_unparked = min(ids, default=None)

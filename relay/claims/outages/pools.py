@@ -55,11 +55,12 @@ class Pooling:
             sources = {
                 (self._claim.rows[index].destination, outcomes[index] == DELIVERED) for index in answered_positions
             }
+            is_probe = probe if scope is None else scope in unavailable
             if (REFUSED, True) in sources:
                 self._refusals.forget(scope)
             elif scope in selective_scopes:
                 self._refusals.record_send(scope, accepted, is_new_message_refused=(None, False) in sources)
-            elif accepted and (probe if scope is None else scope in unavailable):
+            elif accepted and is_probe:
                 self._refusals.record_probe(scope, accepted, claimed_at=claimed_at, is_search=search)
 
     def pooled(self) -> Sequence[Outcome]:

@@ -74,7 +74,8 @@ class Refusals:
             follows_refusal = is_search if scope is None else claimed_at - evidence.refused_at < SAME_PROBE_S
             if accepted[0] and not follows_refusal:
                 return
-            evidence.strikes += any(accepted)
+            if any(accepted):
+                evidence.strikes += 1
             if evidence.strikes >= STRIKES:
                 self._selective_scopes[scope] = _Evidence(STRIKES, time.monotonic())
             elif len(self._suspected_scopes) < MAX_SCOPES:

@@ -91,7 +91,8 @@ class Choice:
         for level, groups in groups_by_level.items():
             if len(groups) < count:
                 self._complete_levels.add(level)
-            groups += [NO_GROUP] if level == NORMAL and self.cache.ordinary.first_ids else []
+            if level == NORMAL and self.cache.ordinary.first_ids:
+                groups.append(NO_GROUP)
             turn_order = sorted(((self.shares.served[level] - 1 - group) % RING, group) for group in groups)[:count]
             self._rings[level] = deque(group for _, group in turn_order)
 
@@ -109,7 +110,10 @@ class Choice:
             remaining -= self._take(level, owed_by_group, remaining, queue, is_turn=False)
         for read_index in range(MAX_READS):
             # A remainder of a few messages is not worth a statement.
-            if 20 * remaining <= capacity or not (quotas := self._next_quotas(level, remaining, read_index)):
+            if 20 * remaining <= capacity:
+                break
+            quotas = self._next_quotas(level, remaining, read_index)
+            if not quotas:
                 break
             remaining -= self._take(level, quotas, remaining, queue, is_turn=True)
         return capacity - remaining
@@ -130,9 +134,12 @@ class Choice:
             if is_turn:
                 self.shares.served[level] = group
                 self._rings[level].remove(group)
-                self._rings[level] += [group] if level in self._complete_levels else []
-            if len(messages) == len(candidates[group]) < quota:
-                self._exhausted_shares.update([share] if is_turn else [])
+                if level in self._complete_levels:
+                    self._rings[level].append(group)
+            has_taken_all = len(messages) == len(candidates[group])
+            if has_taken_all and len(messages) < quota:
+                if is_turn:
+                    self._exhausted_shares.add(share)
                 # A share keeps the rest of its turn only if its messages are in a shard that another worker has
                 # claimed.
                 if not (self._is_ordered and first_ids.get(group) and first_ids[group] not in self.view.skip_ids):
@@ -144,7 +151,7 @@ class Choice:
         more groups than `capacity` requires.
         """
         turns = -(-capacity // self.quantum)
-        count = min(turns << 2 * read_index, max(capacity, MAX_TURNS))
+        count = min(turns * 4**read_index, max(capacity, MAX_TURNS))
         exhausted_groups = {group for share_level, group in self._exhausted_shares if share_level == level}
         if level not in self._complete_levels and len(set(self._rings[level]) - exhausted_groups) < turns:
             self._find_next_groups([level], count + len(exhausted_groups))
@@ -162,7 +169,10 @@ class Choice:
         # Half of the choices first read only the keys that are not lagging. The parity of the bit count selects that
         # half, because it has no period. With simple alternation, a group that has a turn in every second choice would
         # always be read in the same way.
-        for skip_keys in (lagging_keys, ()) if lagging_keys and self.cache.choices.bit_count() % 2 else ((),):
+        skip_keys_by_read: list[Collection[int]] = [()]
+        if lagging_keys and self.cache.choices.bit_count() % 2:
+            skip_keys_by_read = [lagging_keys, ()]
+        for skip_keys in skip_keys_by_read:
             shortfalls = {
                 group: quota - len(candidates[group])
                 for group, quota in quotas.items()
@@ -173,9 +183,10 @@ class Choice:
                 messages = self.cache.ordinary.read(view, shortfalls.pop(NO_GROUP), skip_keys)
             if shortfalls:
                 indexed_messages, indexed_first_ids = self.cache.groups.read(view, level, shortfalls, skip_keys)
-                messages = messages + indexed_messages
-                first_ids = first_ids | indexed_first_ids
+                messages += indexed_messages
+                first_ids |= indexed_first_ids
             for message in messages:
                 candidates[message.group].append(message)
-            view = replace(view, skip_ids=view.skip_ids | {message.id for message in messages}) if skip_keys else view
+            if skip_keys:
+                view = replace(view, skip_ids=view.skip_ids | {message.id for message in messages})
         return candidates, first_ids

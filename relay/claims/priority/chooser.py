@@ -80,7 +80,10 @@ class PriorityChooser:
             skip_ids, busy_shards: ids and shards to leave out, because an earlier try could not claim them.
         """
         self._is_contested = False
-        if not (self.is_choosing and (state := self._query("state", {}))):
+        if not self.is_choosing:
+            return None
+        state = self._query("state", {})
+        if not state:
             return None
         ((stored_shares, returned_after, claimed_shards),) = state
         self._watermarks.follow(self._database)

@@ -66,10 +66,10 @@ class Groups:
                 {-RING // 2, last_group, RING // 2, *recent_groups, *(group + 1 for group in recent_groups)}
             )
             for _, low, high in sorted(((last_group - high) % RING, low, high) for low, high in pairwise(bounds)):
-                ranges.append(
-                    (level, low, high, max(min_watermark, self._hints[level].get(low, 0) if high == low + 1 else 0))
-                )
-        params = dict(zip(("of_levels", "lows", "highs", "afters"), map(Ids, zip(*ranges, strict=True)), strict=True))
+                hint = self._hints[level].get(low, 0) if high == low + 1 else 0
+                ranges.append((level, low, high, max(min_watermark, hint)))
+        levels, lows, highs, afters = zip(*ranges, strict=True)
+        params = {"of_levels": Ids(levels), "lows": Ids(lows), "highs": Ids(highs), "afters": Ids(afters)}
         groups_by_level: dict[int, list[int]] = {level: [] for level in last_served}
         for level, group in view.query("find_groups", params | {"groups": count, "returned": view.returned_after}):
             groups_by_level[level].append(group)

@@ -63,8 +63,13 @@ class OrdinaryRows:
                 self.first_ids[slice_] = message_id
             else:
                 self._resume_after[slice_] = message_id or 0
-            if slice_ in lagging_cursors:
-                self.cursors[slice_[0]] = horizon if message_id is None else min(message_id - is_ordinary, horizon)
+            if slice_ not in lagging_cursors:
+                continue
+            if message_id is None:
+                self.cursors[slice_[0]] = horizon
+            else:
+                passed_id = message_id - 1 if is_ordinary else message_id
+                self.cursors[slice_[0]] = min(passed_id, horizon)
 
     def read(self, view: View, messages: int, skip_keys: Collection[int]) -> list[Candidate]:
         """Return up to `messages` of the oldest eligible ordinary messages, excluding `skip_keys`."""
@@ -72,7 +77,8 @@ class OrdinaryRows:
             slice_: first_id - 1 for slice_, first_id in self.first_ids.items() if slice_[0] not in view.busy_shards
         }
         candidates: list[Candidate] = []
-        while after_ids and (remaining := messages - len(candidates)) > 0:
+        while after_ids and len(candidates) < messages:
+            remaining = messages - len(candidates)
             slice_limit = min(remaining, 2 * remaining // len(after_ids) + 1)
             limits = {"each": slice_limit, "window": max(SCAN_ROWS // len(after_ids), 10 * slice_limit)}
             rows = view.query("read_ordinary", _params(after_ids) | limits | view.exclusion_params(skip_keys))

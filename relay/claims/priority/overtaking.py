@@ -20,7 +20,7 @@ from typing import Any
 import psycopg
 
 from relay.basics.statements import statement
-from relay.claims.claim import ClaimResult
+from relay.claims.claim import ClaimResult, Row
 from relay.claims.ctid import Ids
 from relay.claims.priority.choice import Choice
 from relay.claims.priority.chooser import PriorityChooser
@@ -69,7 +69,8 @@ class Overtaking:
         params = {"sink": self._settings.name, "shards": shards}
         for shard, is_locked, server in conn.execute(statement("claims/claims/lock_shards"), params, binary=True):
             self._watermarks.note_server(server)
-            choice.view.busy_shards.update(() if is_locked else [shard])
+            if not is_locked:
+                choice.view.busy_shards.add(shard)
         candidates = [message for message in candidates if message.shard not in choice.view.busy_shards]
         # The lock statement also returned the server's start time. If the server has changed, the watermarks have a new
         # generation, and the ids on which the choice relied are not valid.
@@ -83,17 +84,15 @@ class Overtaking:
             _update_lagging_keys(choice.cache.lagging_keys[level], level_candidates, chains)
         queues = {level: _with_next_ids(level_candidates, chains) for level, level_candidates in levels.items()}
         messages = list(islice(choice.shares.merge(queues), choice.limit))
-        if not messages or not (result := claim_ids(messages)).rows:
+        if not messages:
+            return None
+        result = claim_ids(messages)
+        if not result.rows:
             return None
         # `_read_keys` found the ready messages in an earlier snapshot than the claim's. If a key was stuck then, its
         # parked messages were not seen, even if they have been unparked since. So each row gets the send limit from
         # that earlier snapshot, unless the claim's own limit already makes the row wait.
-        rows = [
-            row
-            if row.must_wait or row.send_limit == (send_limit := send_limits.get(row.id))
-            else row._replace(send_limit=send_limit)
-            for row in result.rows
-        ]
+        rows = _with_send_limits(result.rows, send_limits)
         return result._replace(rows=rows, shares=self._chooser.charge_shares(choice, messages[: len(rows)]))
 
     def _candidates_within_limits(self, choice: Choice) -> Iterator[Candidate]:
@@ -111,7 +110,7 @@ class Overtaking:
             # shard by at most a tenth.
             is_cheap = scanned_ids <= MAX_SCAN_ROWS * len(cursors) or 10 * extra_ids <= scan_end - cursor
             if is_cheap and (message.shard in max_ids or len(max_ids) < max_shards):
-                scanned_ids = scanned_ids + extra_ids
+                scanned_ids += extra_ids
                 max_ids[message.shard] = max(scan_end, message.id)
                 yield message
 
@@ -132,14 +131,14 @@ class Overtaking:
                     max_id_by_shard[shard] = max(max_id_by_shard.get(shard, 0), message_id)
         # If the sink was resharded since this worker started, a shard may have no cursor and no watermark.
         cursors = dict(enumerate(choice.cache.ordinary.cursors))
-        watermarks = choice.view.watermarks.after
+        watermarks = [choice.view.watermarks.after[shard] if shard in cursors else 0 for shard in max_id_by_shard]
         params = {
             **self._chooser.bounds.params(),
             "sink": self._settings.name,
             "shards": Ids(max_id_by_shard),
             "max_ids": Ids(max_id_by_shard.values()),
             "cursors": Ids([cursors.get(shard, 0) for shard in max_id_by_shard]),
-            "watermarks": Ids([watermarks[shard] if shard in cursors else 0 for shard in max_id_by_shard]),
+            "watermarks": Ids(watermarks),
             # Python prints a set of numbers as `{1, 2}`, which is PostgreSQL's syntax for an array.
             "keys": [str(keys_by_shard[shard]) for shard in max_id_by_shard],
             "max_id_by_key": json.dumps(max_id_by_key),
@@ -155,11 +154,22 @@ class Overtaking:
         return chains, {message_id: send_limit for _, message_id, send_limit in rows if send_limit is not None}
 
 
+def _with_send_limits(rows: Sequence[Row], send_limits: Mapping[int, int]) -> list[Row]:
+    """Return the rows with the `send_limit` that `send_limits` has for their id. Rows that must wait are unchanged."""
+    new_rows = list(rows)
+    for index, row in enumerate(rows):
+        if row.must_wait:
+            continue
+        send_limit = send_limits.get(row.id)
+        if row.send_limit != send_limit:
+            new_rows[index] = row._replace(send_limit=send_limit)
+    return new_rows
+
+
 def _update_lagging_keys(lagging_keys: set[int], candidates: Sequence[Candidate], chains: Chains) -> None:
     """Update `lagging_keys`. A key is lagging if at least two of its messages precede its first chosen message."""
-    for key, first_id in {
-        message.key_hash: message.id for message in reversed(candidates) if message.key_hash is not None
-    }.items():
+    first_id_by_key = {message.key_hash: message.id for message in reversed(candidates) if message.key_hash is not None}
+    for key, first_id in first_id_by_key.items():
         if len(chains[key]) < 2 or chains[key][1] >= first_id:
             lagging_keys.discard(key)
         elif len(lagging_keys) < MAX_LAGGING_KEYS:
@@ -177,11 +187,12 @@ def _with_next_ids(candidates: Sequence[Candidate], chains: Chains) -> Iterator[
             if message.key_hash is None:
                 yield message
             elif chain := chains[message.key_hash]:
-                yield message if (first_id := chain.popleft()) == message.id else message._replace(id=first_id)
-        candidates = [
-            message
-            for message in candidates
-            if message.key_hash is not None
-            and (pending_ids := chains[message.key_hash])
-            and pending_ids[0] <= message.id
-        ]
+                first_id = chain.popleft()
+                yield message if first_id == message.id else message._replace(id=first_id)
+        unreached_messages = []
+        for message in candidates:
+            if message.key_hash is not None:
+                chain = chains[message.key_hash]
+                if chain and chain[0] <= message.id:
+                    unreached_messages.append(message)
+        candidates = unreached_messages

@@ -48,7 +48,9 @@ def whose_turn(levels: Sequence[int], credit: Sequence[int]) -> int:
 def note_turn(level: int, levels: Sequence[int], credit: list[int]) -> None:
     """Update `credit` after a message of `level` was chosen. `levels` is the sorted list of waiting levels."""
     for lower_level in levels[1:]:
-        credit[lower_level] += GUARANTEED_PERCENT - 100 * (lower_level == level)
+        credit[lower_level] += GUARANTEED_PERCENT
+        if lower_level == level:
+            credit[lower_level] -= 100
 
 
 @dataclass(slots=True)
@@ -93,7 +95,8 @@ class Shares:
         iterators = {level: iter(queues[level]) for level in sorted(queues)}
         credit = list(self.credit)
         while len(iterators) > 1:
-            level = whose_turn(levels := list(iterators), credit)
+            levels = list(iterators)
+            level = whose_turn(levels, credit)
             if (message := next(iterators[level], None)) is None:
                 del iterators[level]
                 continue
