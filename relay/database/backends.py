@@ -138,7 +138,8 @@ class Backends:
             live_backends = {backends[position - 1]: awaits_standby for position, awaits_standby in rows}
             if pids := [backend.pid for backend, awaits_standby in live_backends.items() if not awaits_standby]:
                 conn.execute(statement("database/database/terminate"), {"pids": pids}, prepare=False)
-        self._awaits_standby, self._checked_at = live_backends, time.monotonic()
+        self._checked_at = time.monotonic()
+        self._awaits_standby = live_backends
         self._replaced &= live_backends.keys()
         for name, backend in lost_backends.items():
             if backend not in live_backends:

@@ -211,7 +211,9 @@ class Database:
     def rename(self, name: str) -> None:
         """Change the session's `application_name`, unless the URL sets it. Raises as `query` does."""
         old_name, self._name = self._name, name
-        if old_name != name and self._conn is not None and not (self.pooled or self._conn.closed):
+        if old_name == name or self.pooled:
+            return
+        if self._conn is not None and not self._conn.closed:
             self.query(statement("database/database/rename"), {"name": name})
 
     def close(self) -> None:
@@ -264,8 +266,12 @@ class Database:
         # Each statement must see all earlier commits. The level is sent with every BEGIN, because a pooler does not
         # forward startup options.
         conn.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
-        self.pooled = self.pooled or not self._begin_session(conn)
-        conn.prepare_threshold = None if self.pooled else 5 if self._brief else 0
+        if not self.pooled:
+            self.pooled = not self._begin_session(conn)
+        if self.pooled:
+            conn.prepare_threshold = None
+        else:
+            conn.prepare_threshold = 5 if self._brief else 0
         if not self._brief:
             replace_unencodable_characters(conn)
         # Load JSON as bytes and times as integers. This avoids parsing values that are only forwarded, and lets an

@@ -81,8 +81,8 @@ def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError
         )
     if state.startswith(TRANSIENT_CLASSES) or state in TRANSIENT_CODES:
         return DatabaseUnavailable(f"{text} ({state})")
-    if state.startswith(("42", "3F", "23", "P0")) and (match := _FOREIGN_TRIGGER.search(error.diag.context or "")):
-        return ActionRequired(f"{text} ({state}), in {match[1]}, which a trigger or an event trigger of yours calls")
+    if function := _foreign_trigger_function(error, state):
+        return ActionRequired(f"{text} ({state}), in {function}, which a trigger or an event trigger of yours calls")
     if state == "42501":
         remedy = _OWNER_REMEDY if needs == "owner" else _MEMBER_REMEDY.format(needs)
         return ActionRequired(f"{text} ({state}): {remedy}")
@@ -94,6 +94,14 @@ def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError
         dependents = "; ".join((error.diag.message_detail or "").splitlines())
         return ActionRequired(f"{text} ({state}): {dependents}")
     return ActionRequired(f"{text} ({state})")
+
+
+def _foreign_trigger_function(error: psycopg.Error, state: str) -> str | None:
+    """Return the application's trigger function that caused the error, or None."""
+    if not state.startswith(("42", "3F", "23", "P0")):
+        return None
+    match = _FOREIGN_TRIGGER.search(error.diag.context or "")
+    return match[1] if match else None
 
 
 def not_connected(error: psycopg.Error, needs: Role, origin: str | None) -> RelayError:

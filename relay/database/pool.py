@@ -85,7 +85,8 @@ class Pool:
         with self._lock:
             if (database := self._take(user, waits_for_preferred=True)) is not None:
                 return database
-            self._waiting.append(request := _Request(user))
+            request = _Request(user)
+            self._waiting.append(request)
         expect_progress_within(user.timeout)
         if user.own is not None and not request.granted.wait(min(PATIENCE_S, user.timeout / 4)):
             with self._lock:
@@ -179,15 +180,13 @@ class Pool:
         if user.last in self._idle and user.last in self._shared:
             return user.last
         idle_connections = [connection for connection in self._idle if connection in self._shared]
-        if (
-            database_without_user := next(
-                (connection for connection in idle_connections if self._idle[connection] is None), None
-            )
-        ) is not None:
-            return database_without_user
+        for connection in idle_connections:
+            if self._idle[connection] is None:
+                return connection
         if len(self._shared) >= self.size:
             return next(iter(idle_connections), None)
-        self._shared.add(database := self._create_database())
+        database = self._create_database()
+        self._shared.add(database)
         self._idle[database] = None
         return database
 
@@ -236,7 +235,8 @@ class PooledDatabase(Database):
         try:
             yield database
         finally:
-            self._pinned, self._has_failed = None, database.has_lost_backend
+            self._has_failed = database.has_lost_backend
+            self._pinned = None
             self._pool.release(self, database)
 
     def _take_open(self) -> Database:
@@ -253,7 +253,8 @@ class PooledDatabase(Database):
                 return database
 
     def _prepare(self, database: Database) -> None:
-        if (lost_connection := self.lost) is not None and lost_connection is not database:
+        lost_connection = self.lost
+        if lost_connection is not None and lost_connection is not database:
             database.check_lost(lost_connection)
         self.last = database
         if database is self.own:

@@ -153,7 +153,10 @@ def _apply_pending(
         # A new schema has no rows, so its indexes are built in the same transaction. Each part is sent as bytes without
         # parameters, because it has several statements and may contain a literal "%".
         is_new = bool(pending_migrations) and pending_migrations[0].version == 1
-        for name, text in (steps(pending_migrations) | (blocking_steps() if is_new else {})).items():
+        parts = steps(pending_migrations)
+        if is_new:
+            parts = parts | blocking_steps()
+        for name, text in parts.items():
             started_at = time.monotonic()
             try:
                 conn.execute(text.encode(), prepare=False)
@@ -161,8 +164,9 @@ def _apply_pending(
                 seconds_by_part[name] = time.monotonic() - started_at
         # Another role may have created the schema since the first check.
         refuse_foreign(query, only_reads=False)
-        for text in renewals().values() if _owns_schema(query) else ():
-            conn.execute(text.encode(), prepare=False)
+        if _owns_schema(query):
+            for text in renewals().values():
+                conn.execute(text.encode(), prepare=False)
     return pending_migrations
 
 
