@@ -143,7 +143,8 @@ class CallEngine(Engine):
             stuck_jobs = self._scheduler.stuck_jobs(self._feed)
             self._to_settle += self._groups.ready_to_settle(jobs, stuck_jobs)
         except BaseException:
-            self._to_settle += [EndedJobs(jobs)] if jobs else []
+            if jobs:
+                self._to_settle.append(EndedJobs(jobs))
             raise
         finally:
             if self._link is not None:
@@ -252,7 +253,8 @@ class CallEngine(Engine):
                 self._whole_shard_claims = [
                     active_claim for active_claim in self._whole_shard_claims if not active_claim.claim.is_narrowed
                 ]
-            return has_found_nothing and self.queue.refresh_narrowed_claims()
+            if has_found_nothing:
+                return self.queue.refresh_narrowed_claims()
         return False
 
     # Start.
@@ -295,7 +297,8 @@ class CallEngine(Engine):
     def _start_lanes(self, active_claim: ActiveClaim, lanes: Sequence[ScheduledJob]) -> None:
         self._groups.expect_probes(active_claim, lanes, self.queue.shared.destinations.unavailable)
         self._schedule(active_claim, lanes)
-        self._whole_shard_claims += [active_claim] if active_claim.claim.ordered else []
+        if active_claim.claim.ordered:
+            self._whole_shard_claims.append(active_claim)
 
     def _start_split(self, active_claim: ActiveClaim) -> None:
         """Release the jobs that would have to wait on their last attempt, and only then start the other jobs. A started
@@ -303,7 +306,8 @@ class CallEngine(Engine):
         """
         if self._pending_split is None:
             return
-        (lanes, waiting_jobs), self._pending_split = self._pending_split, None
+        lanes, waiting_jobs = self._pending_split
+        self._pending_split = None
         try:
             self._settle(EndedJobs(waiting_jobs))
         finally:

@@ -30,10 +30,11 @@ A time-out of that next claim would roll the settle back too. Also, the heartbea
 until the round trip has ended.
 """
 SLOW_SKIP_S = 0.02
-SKIP_SHARE = 0.2
 """In an ordered sink, a claim skips the keys that are running. It may read their whole backlog, and find nothing. If
-that takes longer than `SLOW_SKIP_S` seconds, the worker pauses, so that such claims take `SKIP_SHARE` of its time.
+that takes longer than this many seconds, the worker pauses.
 """
+SKIP_SHARE = 0.2
+"""The fraction of a worker's time that such slow, empty claims may take."""
 
 
 class Claimer:
@@ -68,11 +69,14 @@ class Claimer:
         circuit, a rate, a window or a database error.
         """
         if self.has_next_result:
-            next_claim, self._next_claim, self.has_next_result = self._next_claim, None, False
+            next_claim, self._next_claim = self._next_claim, None
+            self.has_next_result = False
             return next_claim
         if not capacity:
             return START_WITHIN_S
-        if pause_s := max(self._linger.remaining, self._slow_skip_pause.remaining if self._queue.in_flight else 0.0):
+        linger_s = self._linger.remaining
+        skip_pause_s = self._slow_skip_pause.remaining if self._queue.in_flight else 0.0
+        if pause_s := max(linger_s, skip_pause_s):
             return pause_s
         purpose = self._recovery.next_purpose()
         continues_probe = purpose.search is not None and purpose.search.is_probe
@@ -100,7 +104,8 @@ class Claimer:
 
     def settle(self, claim: Claim, settlement: Settlement, capacity: int) -> None:
         """Settle a claim, and raise as `Queue.settle` does. The same round trip may claim `capacity` messages."""
-        if self._may_claim_ahead(claim, settlement) and (limit := min(capacity, self._sender.usual_allowance())):
+        limit = min(capacity, self._sender.usual_allowance()) if self._may_claim_ahead(claim, settlement) else 0
+        if limit:
             requested_at = time.monotonic()
             self._unconfirmed_token = self._sender.sink.new_token()
             with self._queue.database.pinned():
@@ -183,7 +188,8 @@ class Claimer:
             self._queue.ask_for_receipts(claim)
             if not self._queue.has_backlog:
                 self._linger.restart()
-        self._unconfirmed_token, self._last_claim_s = None, time.monotonic() - requested_at
+        self._last_claim_s = time.monotonic() - requested_at
+        self._unconfirmed_token = None
         return None if claim is None else self.begin(claim, purpose, requested_at)
 
     def _abandon_unconfirmed(self) -> None:
@@ -195,6 +201,8 @@ class Claimer:
     def _may_claim_ahead(self, claim: Claim, settlement: Settlement) -> bool:
         has_failure = self._shared.unavailable or self._recovery.is_testing or self._unconfirmed_token is not None
         is_slow = self._last_claim_s > SLOW_CLAIM_SHARE * self._shared.settings.lease
-        if has_failure or is_slow or self._sender.limiter or self._next_claim is not None or self._linger.remaining:
+        if has_failure or is_slow:
+            return False
+        if self._sender.limiter or self._next_claim is not None or self._linger.remaining:
             return False
         return self._queue.can_claim_ahead and self._queue.is_one_call(claim, settlement)

@@ -65,13 +65,16 @@ class SettleGroups:
         """
         if active_claim.purpose != NORMAL_PURPOSE:
             group = self.expect(active_claim, lanes)
-            self._probe = group if active_claim.purpose.is_probe else self._probe
+            if active_claim.purpose.is_probe:
+                self._probe = group
         elif unavailable:
             destination_by_id = {
                 row.id: row.destination for row in active_claim.claim.rows if row.destination in unavailable
             }
+            if not destination_by_id:
+                return
             probes: defaultdict[str | None, list[ScheduledJob]] = defaultdict(list)
-            for first_job in lanes if destination_by_id else ():
+            for first_job in lanes:
                 if first_job.message.id in destination_by_id:
                     probes[destination_by_id[first_job.message.id]].append(first_job)
             for probe_lanes in probes.values():
@@ -88,22 +91,36 @@ class SettleGroups:
         self, collected_jobs: Sequence[ScheduledJob], stuck_jobs: Collection[ScheduledJob] = ()
     ) -> list[EndedJobs]:
         """Return the jobs that can be settled now, with one item for each settle. No group waits for its stuck jobs."""
-        settles = [
-            EndedJobs([job for job in collected_jobs if job not in self._groups] if self._groups else collected_jobs)
-        ]
-        for job in collected_jobs if self._groups else ():
-            if (group := self._groups.pop(job, None)) is not None:
-                group.pending_count -= 1
-                settles += [] if group.pending_count else [group.ended]
-        for group, count in (
-            Counter(self._groups[job] for job in stuck_jobs if job in self._groups).items() if stuck_jobs else ()
-        ):
-            if group.pending_count == count:
-                group.pending_count, jobs = 0, group.ended.jobs
-                settles.append(group.ended._replace(jobs=[job for job in jobs if not self._groups.pop(job, None)]))
+        if self._groups:
+            settles = [EndedJobs([job for job in collected_jobs if job not in self._groups])]
+            for job in collected_jobs:
+                if (group := self._groups.pop(job, None)) is not None:
+                    group.pending_count -= 1
+                    if not group.pending_count:
+                        settles.append(group.ended)
+        else:
+            settles = [EndedJobs(collected_jobs)]
+        if stuck_jobs:
+            settles += self._end_stuck_groups(stuck_jobs)
         if self._probe is not None and not self._probe.pending_count:
             self._probe = None
         return [part for ended_jobs in settles for part in _split_off_crashes(ended_jobs) if part.jobs]
+
+    def _end_stuck_groups(self, stuck_jobs: Collection[ScheduledJob]) -> list[EndedJobs]:
+        """End each group that waits only for stuck jobs, and return its other jobs."""
+        settles = []
+        stuck_counts = Counter(self._groups[job] for job in stuck_jobs if job in self._groups)
+        for group, stuck_count in stuck_counts.items():
+            if group.pending_count == stuck_count:
+                group.pending_count = 0
+                collected_jobs = []
+                for job in group.ended.jobs:
+                    if job in self._groups:
+                        del self._groups[job]
+                    else:
+                        collected_jobs.append(job)
+                settles.append(group.ended._replace(jobs=collected_jobs))
+        return settles
 
 
 def _split_off_crashes(ended_jobs: EndedJobs) -> list[EndedJobs]:
@@ -130,11 +147,10 @@ def pool_refused(ended_jobs: EndedJobs, recovery: Recovery) -> None:
     """Report the outcomes of each call or probe to `recovery`, which may put a deferred job into a pool of parked
     messages (`relay/claims/outages/pools.py`). The job's `outcome` is then replaced by one that names the pool.
     """
-    if ended_jobs.error or (
-        recovery.has_no_refusals
-        and ended_jobs.active is None
-        and all(job.outcome is DELIVERED for job in ended_jobs.jobs)
-    ):
+    if ended_jobs.error:
+        return
+    can_ignore_deliveries = recovery.has_no_refusals and ended_jobs.active is None
+    if can_ignore_deliveries and all(job.outcome is DELIVERED for job in ended_jobs.jobs):
         return
     jobs_by_send: defaultdict[object, list[ScheduledJob]] = defaultdict(list)
     for job in sorted(ended_jobs.jobs, key=lambda job: job.message.id):

@@ -34,7 +34,8 @@ def split_off_waiting(
             removed_jobs += first_job.lane()
             continue
         kept_lanes.append(first_job)
-        free_slots -= first_job.outcome is None
+        if first_job.outcome is None:
+            free_slots -= 1
         for previous_job, job in pairwise(first_job.lane()):
             if job.outcome is None and job.message.id in last_attempt_ids:
                 removed_jobs += job.lane()

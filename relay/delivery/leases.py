@@ -56,7 +56,8 @@ class Lease:
         have stopped in the middle of the batch.
         """
         if not self._lost and time.monotonic() > self._valid_until:
-            self._lost, self.expired_at = True, self._valid_until
+            self._lost = True
+            self.expired_at = self._valid_until
         return self._lost
 
 
@@ -155,15 +156,16 @@ class Heartbeat:
     def _wait(self) -> bool:
         """Wait until the next renewal is due. Return True if the process aborts."""
         started_at = time.monotonic()
-        while (
-            remaining_s := started_at + self._shortest_lease() / (6 if self._is_failing else 3) - time.monotonic()
-        ) > 0:
+        while True:
+            interval_s = self._shortest_lease() / (6 if self._is_failing else 3)
+            remaining_s = started_at + interval_s - time.monotonic()
+            if remaining_s <= 0:
+                return False
             if self._shutdown.wait_for_abort(min(remaining_s, POLL_INTERVAL_S)):
                 return True
             if self._between_renewals is not None and remaining_s > POLL_INTERVAL_S:
                 self._limit_timeout()
                 self._between_renewals(self._database)
-        return False
 
     def _limit_timeout(self) -> None:
         # A statement that hangs must end in time for the next renewal, also after a reload has shortened the lease.

@@ -84,11 +84,14 @@ class OverflowParking:
     def mark_for_parking(self, claim: Claim, lanes: Sequence[ScheduledJob]) -> None:
         """Give each lane beyond a slow destination's capacity an outcome that makes the settle park the lane."""
         capacities = self.capacities()
+        if not capacities:
+            self.is_parking = False
+            return
         unavailable = self._queue.shared.destinations.unavailable
+        parked_for = {row.id: row.destination for row in claim.rows}
         overflow = []
-        parked_for = {row.id: row.destination for row in claim.rows} if capacities else {}
         # Messages that were parked before get the capacity first, because they have waited for their turn already.
-        for job in sorted(lanes if capacities else (), key=lambda job: parked_for[job.message.id] is None):
+        for job in sorted(lanes, key=lambda job: parked_for[job.message.id] is None):
             name = job.destination or ""
             if name in capacities and job.outcome is None and parked_for[job.message.id] not in unavailable:
                 capacities[name] -= 1
@@ -96,11 +99,15 @@ class OverflowParking:
                     overflow.append((name, job))
         self.is_parking = bool(overflow)
         self._unparked_ids.difference_update(parked_for)
+        if not overflow:
+            return
         # After an error, the jobs wait for a slot, and are released if no slot becomes free in time.
         with suppress(RelayError):
-            shares = self._queue.shares_of(claim) if overflow else {}
+            shares = self._queue.shares_of(claim)
             for name, job in overflow:
-                parking_names = self._overflows.get(name) or self._overflows.setdefault(name, Overflow())
+                parking_names = self._overflows.get(name)
+                if parking_names is None:
+                    parking_names = self._overflows[name] = Overflow()
                 job.outcome = Skipped(SLOW_REASON, parking_names.name_for(name, shares.get(job.message.id, ORDINARY)))
 
     def refill(self, ended_jobs: Sequence[ScheduledJob]) -> bool:
@@ -117,7 +124,8 @@ class OverflowParking:
                 unparked_ids += self._unpark(self._overflows[name], capacities[name])
                 if not self._overflows[name].levels:
                     del self._overflows[name]
-        self._unparked_ids = set(unparked_ids) or self._unparked_ids
+        if unparked_ids:
+            self._unparked_ids = set(unparked_ids)
         return bool(unparked_ids)
 
     def _unpark(self, overflow: Overflow, capacity: int) -> list[int]:

@@ -47,11 +47,10 @@ class Recovery:
         return Purpose(self._searches.take(), self._circuit.reason is not None)
 
     def search(self, search: Search, limit: int, token: UUID) -> Claim | None:
-        queue = self._queue
         started_at = time.monotonic()
         try:
-            hits = queue.find(search, limit)
-            claim = queue.claim_hits(hits, token) if hits else None
+            hits = self._queue.find(search, limit)
+            claim = self._queue.claim_hits(hits, token) if hits else None
         finally:
             self._searches.claimed(time.monotonic() - started_at)
         if claim is None:

@@ -75,7 +75,11 @@ class Sender:
             if continues_probe
             else self._circuit.allowance(self, full_size)
         )
-        return min(limit, self.timer.limit) if limit and (self._is_open or self._try_open()) else 0
+        if not limit:
+            return 0
+        if not self._is_open and not self._try_open():
+            return 0
+        return min(limit, self.timer.limit)
 
     def usual_allowance(self) -> int:
         """Return the same as `allowance`, but return 0 instead of probing or opening the sink."""
@@ -99,10 +103,8 @@ class Sender:
         if result.sink_outcomes and result.error is None:
             self.settled_tokens.clear()
             result.sink_outcomes = self.timer.end(result.sink_outcomes, has_backlog=has_backlog)
-        result.outcomes, result.purpose = (
-            merge_outcomes(claim, result.sink_outcomes, preset_outcomes),
-            active_claim.purpose,
-        )
+        result.outcomes = merge_outcomes(claim, result.sink_outcomes, preset_outcomes)
+        result.purpose = active_claim.purpose
         return result
 
     def _try_send(self, active_claim: ActiveClaim, claim: Claim, batch: Batch) -> Sent:
@@ -141,7 +143,8 @@ class Sender:
             except SinkUnavailable as error:
                 # The batch may be too large for the link, and would then time out again.
                 has_timed_out = time.monotonic() - started_at > self._settings.send_timeout / 2
-                if is_too_large := has_timed_out and _is_worth_splitting(batch):
+                is_too_large = has_timed_out and _is_worth_splitting(batch)
+                if is_too_large:
                     self.timer.timed_out(len(batch.messages))
                 if not self.sink.fenced:
                     if error.unknown and batch.receipts is not None and not batch.receipts.in_doubt:

@@ -46,12 +46,8 @@ class Settler:
         self._recovery.note(result, settlement)
         is_written = self._write_outcomes(result, settlement, capacity)
         # After an unknown outcome, a copy of the request may still be under way, so its fence record must stay.
-        if (
-            is_written
-            and result.sink_outcomes
-            and result.certain
-            and not (result.claim.is_settle_inferred or result.is_overlapped)
-        ):
+        must_keep_fence = not result.certain or result.claim.is_settle_inferred or result.is_overlapped
+        if is_written and result.sink_outcomes and not must_keep_fence:
             self._sender.settled_tokens.append(result.claim.token)
         return is_written
 

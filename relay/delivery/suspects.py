@@ -69,7 +69,8 @@ class Suspects:
         """Return the admitted suspect if it may start now, or else the seconds until it may. Return None if no suspect
         is waiting.
         """
-        if (suspect := self.current) is None or suspect.is_scheduled:
+        suspect = self.current
+        if suspect is None or suspect.is_scheduled:
             return None
         remaining_s = self._quiet_until - START_WITHIN_S / 2 - time.monotonic()
         return remaining_s if remaining_s > 0 and len(self._in_flight) > 1 else suspect

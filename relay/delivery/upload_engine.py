@@ -53,9 +53,9 @@ class UploadEngine(CallEngine):
             self._schedule(active_claim, lanes)
 
     def _plan_uploads(self, active_claim: ActiveClaim, first_job: ScheduledJob, sink: Uploading) -> None:
-        large_jobs = (
-            [job for job in first_job.lane() if job.outcome is None] if first_job.outcome in (None, DELIVERED) else []
-        )
+        if first_job.outcome not in (None, DELIVERED):
+            return
+        large_jobs = [job for job in first_job.lane() if job.outcome is None]
         for job in large_jobs:
             job.outcome = DELIVERED
             with suppress(Exception):  # The send tries again, and its error is handled like any other.
