@@ -153,7 +153,8 @@ def steps(
         size = 0
         batches = query(statement("history/replay/choose"), params | end._asdict())
         for batch, batch_bytes, ids in batches:
-            size += batch_bytes if ids else 0
+            if ids:
+                size += batch_bytes
             for message in ids:
                 positions.append(HistoryPosition(batch, message))
                 if len(positions) == max_messages:
@@ -201,11 +202,13 @@ def write(
     if not conn.execute(statement("history/replay/advance"), asdict(replay) | progress).rowcount:
         raise ActionRequired(f"replay {replay.id} was continued or abandoned by another process; this one has stopped")
     if message_count:
+        ctids = [ctid for ctid, _ in undelivered if ctid]
+        dead_ids = [row_id for ctid, row_id in undelivered if not ctid]
         params = {
             "batches": Ids(position.batch for position in step.chosen),
             "ids": Ids(position.message for position in step.chosen),
-            "ctids": [ctid for ctid, _ in undelivered if ctid],
-            "dead": [row_id for ctid, row_id in undelivered if not ctid],
+            "ctids": ctids,
+            "dead": dead_ids,
         }
         conn.execute(statement("history/replay/copy"), asdict(replay) | params, prepare=False)
         if undelivered:

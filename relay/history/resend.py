@@ -51,7 +51,6 @@ def find_unfinished(
     )
     jobs = MovedJobs(database, adoption, sink.name, since)
     now = database_now(database)
-    missing_ids = set[int]()
     if runs_jobs(sink):
         return Unfinished(unfinished_jobs(database, adoption, sink.name, now, with_dead=True), [])
     with closing(sink.sink_class(sink.config)) as broker:
@@ -60,7 +59,8 @@ def find_unfinished(
         try:
             tracker = broker.tracker(ledger_name(database, adoption), deepcopy(notes))
             jobs.read(tracker, now, now)
-            if wait_s is not None and (missing_ids := jobs.gone(tracker, now)):
+            missing_ids = set[int]() if wait_s is None else jobs.gone(tracker, now)
+            if wait_s is not None and missing_ids:
                 # A job is briefly invisible after each fetch, so a single search could miss a job that retries quickly.
                 for _ in range(LOOKS):
                     time.sleep(wait_s / LOOKS)

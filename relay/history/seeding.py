@@ -101,7 +101,8 @@ def seed(
             return _join(database, replay, kind)
         except _JoinPostponed as error:
             if str(error) != last_notice:
-                on_notice(last_notice := str(error))
+                last_notice = str(error)
+                on_notice(last_notice)
         time.sleep(PAUSE_S)
 
 
