@@ -62,11 +62,13 @@ class NextDue(MaintenanceJob):
         if (row := self._polled_row()) is not None:
             self._floor_search_timer.restart()
         else:
-            start = floor if self._floor_search_timer.fire() else start
+            if self._floor_search_timer.fire():
+                start = floor
             (row,) = self.database.query(
                 statement("maintenance/maintenance/next_due"), {**self._floors(), "due_from": start}
             )
         seconds, destinations, self.due_from = row
-        self.seconds, self.may_be_due = seconds, seconds is not None and seconds <= 0
+        self.seconds = seconds
+        self.may_be_due = seconds is not None and seconds <= 0
         self._probes.refresh([KnownDestination(*fields) for fields in json.loads(destinations or "[]")])
         return Result()

@@ -71,9 +71,11 @@ class Rerouting(MaintenanceJob):
         # A routable message stays unrouted if its sink already has a pending message with the same dedupe_key. Ignore
         # an id that the previous run saw too, because otherwise such a message would keep this job from ever pausing.
         has_new_match = page.routed > 0 or page.newest_routable_id not in (None, self._newest_id)
-        self._after_id, self._newest_id = page.next_after, page.newest_routable_id
+        self._after_id = page.next_after
+        self._newest_id = page.newest_routable_id
+        continues_fast_scan = self._skips_pauses and self._after_id > 0
         # Slow down at locked rows, which usually mean that another relay is doing the same work.
-        self._skips_pauses = (has_new_match or (self._skips_pauses and self._after_id > 0)) and not page.locked
+        self._skips_pauses = (has_new_match or continues_fast_scan) and not page.locked
         return Result(page.routed, next_run_s=0 if self._skips_pauses else self.interval_s * random.uniform(0.8, 1.2))
 
 

@@ -72,9 +72,8 @@ def follow_consumers(database: Database, settings: SinkSettings, wait: Callable[
     with closing(database):
         while not wait(POLL_INTERVAL_S):
             try:
-                if (switches := _sent_buckets(database, settings)) and not _finish_buckets(
-                    database, settings, sink, switches, wait
-                ):
+                switches = _sent_buckets(database, settings)
+                if switches and not _finish_buckets(database, settings, sink, switches, wait):
                     return
             except _FAILURES as error:
                 _log_failure(settings, error)
@@ -128,7 +127,8 @@ def _finish_buckets(
                     )
                 params = {"id": switch_id, "unsent": None, "consumed": sorted(finished)}
                 database.run(statement("maintenance/sink_switches/advance"), params)
-            if not (switches := waiting_switches):
+            switches = waiting_switches
+            if not switches:
                 return True
             if wait(POLL_INTERVAL_S):
                 return False

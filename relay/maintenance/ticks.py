@@ -92,7 +92,9 @@ class Ticks(MaintenanceJob):
         """Write the schedule's due ticks, unless another relay does. Return the number of messages."""
         timetable = Timetable(schedule.cron, schedule.timezone)
         ticks = due_ticks(timetable, schedule.tick, schedule.now)
-        local_times = [(tick == schedule.tick and schedule.local) or timetable.local(tick) for tick in ticks]
+        local_times = [
+            schedule.local if tick == schedule.tick and schedule.local else timetable.local(tick) for tick in ticks
+        ]
         # This host may have other time zone rules, by which the current tick is still in the future. Start after that
         # time, so that the tick is not planned twice.
         next_tick = timetable.next_after(max(schedule.now, timetable.own_time(schedule.tick, schedule.local)))
