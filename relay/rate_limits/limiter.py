@@ -77,7 +77,9 @@ class Limiter:
         settings = self._settings
         limits = {"rate": settings.rate, "burst": self._burst, "slow_start": settings.slow_start}
         window = {"window": bool(settings.window), "depth": settings.window.depth}
-        turn = {"shares": shares and shares.text, "after": shares and shares.expected_turn}
+        if shares is None:
+            shares = NextShares(text=None, expected_turn=None)
+        turn = {"shares": shares.text, "after": shares.expected_turn}
         params = {"sink": settings.name, "messages": messages, **limits, **window, **turn}
         return self._database.run(statement("rate_limits/rate_limits/take"), params) > 0
 
@@ -109,14 +111,16 @@ class Limiter:
 
     def _window_allowance(self, state: LimitState, max_messages: int) -> Allowance:
         window = self._settings.window
-        poll_age_s = state.answered_seconds
         if not window:
             return Allowance(max_messages)
+        poll_age_s = state.answered_seconds
         if poll_age_s is None or poll_age_s > valid_for(self._settings):
             state = state._replace(state="unread")
         capacity = state.remaining_capacity(window.depth)
-        if capacity != 0:
-            return Allowance(min(max_messages, capacity or max_messages))
+        if capacity is None:
+            return Allowance(max_messages)
+        if capacity:
+            return Allowance(min(max_messages, capacity))
         # Wait until just after the next poll. The jitter keeps workers from claiming the same capacity at once.
         wait = -(poll_age_s or 0.0) % READ_EVERY_S + random.uniform(0.02, 0.2)
         return Allowance(0, "window", state.window_reason, wait)

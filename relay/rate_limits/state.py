@@ -92,12 +92,10 @@ class LimitState(NamedTuple):
         """The reason why the rate or window slows the sink down now; None if neither does. Needs no configuration."""
         # Each poll frees a little capacity, which is used a moment later. So a window counts as limiting as soon as it
         # is more than half full.
-        if (
-            self.has_window
-            and (capacity := self.remaining_capacity(self.depth_limit)) is not None
-            and 2 * capacity < (self.depth_limit or 1)
-        ):
-            return self.window_reason
+        if self.has_window:
+            capacity = self.remaining_capacity(self.depth_limit)
+            if capacity is not None and 2 * capacity < (self.depth_limit or 1):
+                return self.window_reason
         if self.rate is not None:
             speed = self.slowed_to or self.rate
             if self.tokens < max(speed / 2, 1) and self.tokens_seconds < 2 / speed + 5:

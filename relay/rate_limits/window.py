@@ -72,13 +72,14 @@ class WindowPoller:
         """Unless another relay just did, poll the broker, store its load or the failure in `relay.paces`, and call
         `wake`. In either case, update the window's gauges and log its changes. Raises as `Database.query` does."""
         sink = self._settings.name
-        previous_state = ensure_limit_state(self._database, sink)
+        state = ensure_limit_state(self._database, sink)
         # Allow a poll slightly early. Otherwise timer jitter would make a relay skip every other poll.
         params = {"sink": sink, "every": 0.9 * READ_EVERY_S, **self._floors()}
         election_rows = self._database.query(statement("rate_limits/rate_limits/begin_read"), params)
         if election_rows:
             self._read(election_rows[0][0])
-        if state := ensure_limit_state(self._database, sink) if election_rows else previous_state:
+            state = ensure_limit_state(self._database, sink)
+        if state is not None:
             self._report(state)
         if election_rows:
             self._wake()
