@@ -88,10 +88,11 @@ class HttpClient:
             exchange.end()
         if 200 <= status < 300:
             return None
-        dead_statuses = self._options.dead_statuses
         disables = self._options.gone == "disable"
         retry_after_s = retry_after(retry_header, time.time())
-        return failure_of_status(status, retry_after_s, dead_statuses, path_varies=path_varies, disables=disables)
+        return failure_of_status(
+            status, retry_after_s, self._options.dead_statuses, path_varies=path_varies, disables=disables
+        )
 
     def close(self) -> None:
         """Close the connections as soon as the running requests have ended, without waiting for them."""
@@ -102,15 +103,10 @@ class HttpClient:
 
     async def _response(self, request: Request, body: Exchange) -> tuple[int, str | None]:
         """Return the status and the header `Retry-After`."""
+        middlewares = [partial(_restore_trace_headers, request.headers)] if "traceparent" in request.headers else None
         async with asyncio.timeout(self._timeout):
             response = await self._session.post(
-                request.url,
-                data=body,
-                headers=request.headers,
-                allow_redirects=False,
-                middlewares=[partial(_restore_trace_headers, request.headers)]
-                if "traceparent" in request.headers
-                else None,
+                request.url, data=body, headers=request.headers, allow_redirects=False, middlewares=middlewares
             )
         try:
             if not response.content.is_eof():
@@ -172,5 +168,8 @@ async def _discard(body: aiohttp.StreamReader) -> None:
     size = 0
     with suppress(aiohttp.ClientError, HttpProcessingError, OSError):
         async with asyncio.timeout(BODY_WAIT_S):
-            while size <= LARGEST_BODY and (chunk := await body.readany()):
+            while size <= LARGEST_BODY:
+                chunk = await body.readany()
+                if not chunk:
+                    break
                 size += len(chunk)

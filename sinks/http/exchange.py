@@ -91,7 +91,8 @@ class Exchange(aiohttp.Payload):
         if self.tap is not None and not (is_accepted or self.is_clean):
             with suppress(AttributeError):  # asyncio raises it for a TLS transport that was closed twice.
                 self.tap.transport.abort()
-        self._body, self.tap = self._body[: LARGEST_UNREAD + 1], None  # An idle connection must not keep a large body.
+        self._body = self._body[: LARGEST_UNREAD + 1]  # An idle connection must not keep a large body.
+        self.tap = None
 
 
 class Tap(asyncio.Protocol):
@@ -143,7 +144,8 @@ class Pool(aiohttp.TCPConnector):
             elif not tap.exchange.is_clean or now - tap.opened_at >= MAX_AGE_S or now < self._no_reuse_until:
                 connection.close()
                 continue
-            tap.exchange, exchange.tap = exchange, tap
+            tap.exchange = exchange
+            exchange.tap = tap
             return connection
 
 

@@ -45,8 +45,9 @@ def signing_key(secret: str) -> bytes:
 
 
 def _check_secrets(text: str) -> str:
+    keys = [signing_key(secret) for secret in text.split()]
     # An empty file must not turn signing off.
-    if not [signing_key(secret) for secret in text.split()]:
+    if not keys:
         raise ValueError("at least one secret")
     return text
 
@@ -81,7 +82,8 @@ def _check_proxy(url: str) -> str:
 
 
 def _check_file(path: str) -> str:
-    if not (os.path.isfile(file := START_FOLDER.locate(path)) and os.access(file, os.R_OK)):
+    file = START_FOLDER.locate(path)
+    if not (os.path.isfile(file) and os.access(file, os.R_OK)):
         raise ValueError("a file that can be read")
     return path
 
@@ -195,9 +197,8 @@ def endpoints_of(config: SinkConfig[HttpOptions]) -> dict[str, Endpoint]:
         if getattr(options, name):
             raise BadOption(name, "this key in each of the endpoints: one receiver must not get another's secret")
     example_name = options.endpoint.example(config.name)
-    if not ENDPOINT_NAME.fullmatch(example_name) or (
-        options.endpoint.constant and example_name not in options.endpoints
-    ):
+    is_unknown_constant = bool(options.endpoint.constant) and example_name not in options.endpoints
+    if not ENDPOINT_NAME.fullmatch(example_name) or is_unknown_constant:
         raise BadOption("endpoint", "a template that gives the name of one of the endpoints")
     return {
         name: endpoint.model_copy(update={"headers": options.headers | endpoint.headers})

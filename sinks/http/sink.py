@@ -137,8 +137,10 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         if pause_reason := target.state.paused():
             return Defer(pause_reason, name)
         target.maker.sign(request, time.time())
-        disabled_failure = self.config.options.gone == "disable" and target.state.disabled(request.url.raw_path)
-        if failure := disabled_failure or await client.post(request, path_varies=target.maker.url.varies):
+        failure = target.state.disabled(request.url.raw_path) if self.config.options.gone == "disable" else None
+        if failure is None:
+            failure = await client.post(request, path_varies=target.maker.url.varies)
+        if failure is not None:
             if failure.in_doubt and receipts is not None:
                 receipts.in_doubt.add(message.id)
             return self._result_of(failure, target, request)

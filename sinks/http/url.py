@@ -39,7 +39,8 @@ class UrlTemplate:
             (server.raw_host or "").encode("idna")  # The resolver will encode the host in the same way.
         except ValueError:
             raise ValueError("a URL with a valid host and port") from None
-        self.login = None if server.user is None and not server.password else (server.user or "", server.password or "")
+        has_login = server.user is not None or bool(server.password)
+        self.login = (server.user or "", server.password or "") if has_login else None
         """The user and password before the host."""
         self._path = Template(parts[2] or "/")
         self._query = Template(parts[3]) if parts[3] else None
@@ -67,7 +68,9 @@ class UrlTemplate:
             ]
             detail = f": {quoted(invalid_values[0])}" if invalid_values else ""
             raise Unsendable(f'url: a value in the path is empty, or has a segment "." or ".."{detail}')
-        target = path + (_join(self._query.pieces(message, sink)) if self._query else "")
+        target = path
+        if self._query:
+            target += _join(self._query.pieces(message, sink))
         if len(target) > LONGEST_TARGET and not self._is_fixed:
             raise Unsendable(f"url: the path and query have {len(target)} bytes, limit {LONGEST_TARGET}")
         url = URL(self._prefix + target, encoded=True)
