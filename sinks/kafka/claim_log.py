@@ -64,7 +64,8 @@ class ClaimLog:
         Call this method before the other methods. It logs a warning if the topic was replaced, or has unsuitable
         settings.
         """
-        previous_info, self._topic_info = self._topic_info, self._describe_or_create(deadline)
+        previous_info = self._topic_info
+        self._topic_info = self._describe_or_create(deadline)
         self._tag = tag_of(self._topic_info.id)
         if previous_info is not None and previous_info.id == self._topic_info.id:
             return
@@ -83,21 +84,17 @@ class ClaimLog:
         `current_position` is the sender's current position, if any. Its partition is kept while it has a leader and the
         topic was not replaced. Otherwise a random partition with a leader is chosen.
         """
-        with_leader = (
-            [partition_id for partition_id in self._topic_info.with_leader if partition_id < PARTITIONS]
-            if self._topic_info
-            else []
-        )
-        keeps_partition = (
+        with_leader = []
+        if self._topic_info:
+            with_leader = [partition_id for partition_id in self._topic_info.with_leader if partition_id < PARTITIONS]
+        if (
             current_position is not None
             and current_position.tag == self._tag
             and current_position.partition in with_leader
-        )
-        partition = (
-            current_position.partition
-            if current_position is not None and keeps_partition
-            else random.choice(with_leader or [0])
-        )
+        ):
+            partition = current_position.partition
+        else:
+            partition = random.choice(with_leader or [0])
         return LogPosition(partition, self._admin.end(self.topic, partition, deadline), self._tag)
 
     def forgotten(self, token: UUID) -> bool:
@@ -206,7 +203,9 @@ class ClaimLog:
                     raise KafkaException(error)
                 offset = message.offset() or 0
                 key = bytes(message.key() or b"")
-                if key in keys and offset < end and (committed := self._parse(message)) is not None:
+                is_wanted = key in keys and offset < end
+                committed = self._parse(message) if is_wanted else None
+                if committed is not None:
                     yield offset, key, committed
                 elif len(key) != _KEY_BYTES:
                     self._log_foreign_record(message)

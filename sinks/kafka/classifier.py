@@ -83,8 +83,10 @@ class ReportClassifier:
         for position, report in zip(wave.positions, reports, strict=True):
             if report is None:
                 acked_positions.append(position)
-            elif report is not UNREPORTED and (outcome := self._outcome(state, position, report, wave.alone)):
-                state.outcomes[position] = outcome
+            elif report is not UNREPORTED:
+                outcome = self._outcome(state, position, report, wave.alone)
+                if outcome:
+                    state.outcomes[position] = outcome
         if wave.alone:
             self._shrink_batches({state.record(position).topic for position in acked_positions})
         return acked_positions

@@ -145,7 +145,9 @@ class KafkaClient:
             reports[position] = error
             if error is not None:
                 failures.append(position)
-            elif (receipt := records[position].receipt) is not None and message.offset() is not None:
+                return
+            receipt = records[position].receipt
+            if receipt is not None and message.offset() is not None:
                 receipt.position = f"{message.partition()}:{message.offset()}"
 
         self.last_error = None
@@ -223,8 +225,7 @@ class KafkaClient:
                 self._metadata_timeout_s = max(METADATA_TIMEOUT_S, METADATA_GROWTH * (time.monotonic() - started))
 
     def _on_error(self, error: Any) -> None:
-        self.last_error = (
-            describe(error) if self.last_error is None or error.name() != "_ALL_BROKERS_DOWN" else self.last_error
-        )
+        if self.last_error is None or error.name() != "_ALL_BROKERS_DOWN":
+            self.last_error = describe(error)
         self.denied = self.denied or denied(error)
         self.down = self.down or error.name() == "_ALL_BROKERS_DOWN"

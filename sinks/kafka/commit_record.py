@@ -68,7 +68,9 @@ class CommitRecord:
 
     def sent(self, message_id: int) -> bool:
         """Return True if the claim's message with this numeric id (`Message.id`) was committed."""
-        return (message_id in self.ids) is self.only
+        if self.only:
+            return message_id in self.ids
+        return message_id not in self.ids
 
     def close(self) -> CommitRecord:
         """Return a copy with `closed` set."""
@@ -152,13 +154,12 @@ class TokenMaker:
         """Set the claim log position that new tokens carry. If the partition or topic changes, or the offset goes back,
         `identity` is replaced too, because a token could otherwise repeat.
         """
-        old_position, self.position = self.position, position
+        old_position = self.position
+        self.position = position
         if old_position is None:
             return
-        if (old_position.partition, old_position.tag) != (
-            position.partition,
-            position.tag,
-        ) or old_position.offset > position.offset:
+        is_same_partition = old_position.partition == position.partition and old_position.tag == position.tag
+        if not is_same_partition or old_position.offset > position.offset:
             self.identity = _new_identity()
             self._count = 0
         elif old_position.offset // _BLOCK < position.offset // _BLOCK:

@@ -68,7 +68,12 @@ class GroupLag:
         # Transaction markers and aborted records have offsets too, so a partition may have no record to run.
         messages = sum(backlog[partition][1] for partition in starts if times.get(partition, 0.0) is not None)
         timestamps = [timestamp for timestamp in times.values() if timestamp is not None and timestamp > 0]
-        oldest_s = max(time.time() - min(timestamps), 0.0) if timestamps else None if messages else 0.0
+        if timestamps:
+            oldest_s = max(time.time() - min(timestamps), 0.0)
+        elif messages:
+            oldest_s = None
+        else:
+            oldest_s = 0.0
         return Measurement(messages, oldest_s, lost_count, *self._retention)
 
     def close(self) -> None:
@@ -96,11 +101,14 @@ class GroupLag:
         lost_count = 0
         for commit in commits:
             partition = commit.topic, commit.partition
-            is_valid = 0 <= commit.offset <= ends[partition]
-            finished_ranges = ended_ranges(commit.offset, commit.metadata) if is_valid else []
-            start = max(commit.offset, firsts[partition]) if is_valid else firsts[partition]
+            if 0 <= commit.offset <= ends[partition]:
+                finished_ranges = ended_ranges(commit.offset, commit.metadata)
+                start = max(commit.offset, firsts[partition])
+                lost_count += _count_unfinished(commit.offset, start, finished_ranges)
+            else:
+                finished_ranges = []
+                start = firsts[partition]
             backlog[partition] = start, _count_unfinished(start, ends[partition], finished_ranges)
-            lost_count += _count_unfinished(commit.offset, start, finished_ranges) if is_valid else 0
         return backlog, lost_count
 
     def _offsets_at(self, partitions: Sequence[Partition], timestamp: int) -> dict[Partition, int]:
@@ -123,9 +131,10 @@ class GroupLag:
             self._consumer.incremental_assign(assignments)
             deadline = time.monotonic() + READ_TIMEOUT_S
             while len(times) < len(starts) and time.monotonic() < deadline:
-                if (record := self._consumer.poll(0.05)) is None or (
-                    partition := (record.topic(), record.partition())
-                ) in times:
+                if (record := self._consumer.poll(0.05)) is None:
+                    continue
+                partition = (record.topic(), record.partition())
+                if partition in times:
                     continue
                 if record.error() is None:
                     times[partition] = self._written_at[partition, starts[partition]] = record.timestamp()[1] / 1000

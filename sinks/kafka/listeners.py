@@ -46,15 +46,21 @@ def naming_unreachable_listener(options: Mapping[str, Any]) -> Iterator[None]:
 
 def _explain(reason: str, options: Mapping[str, Any]) -> str:
     # Without a token, logins fail with errors that look like a wrong protocol.
-    if isinstance(token_callback := options.get("oauth_cb"), TokenCallback) and (cause := token_callback.failure):
+    token_callback = options.get("oauth_cb")
+    cause = token_callback.failure if isinstance(token_callback, TokenCallback) else None
+    if cause:
         return reason if cause in reason else f"{cause}; {reason}"
-    if _VAGUE_REASON.search(reason) and (failure := library_log.last_failure(str(options["client.id"]))):
+    failure = library_log.last_failure(str(options["client.id"])) if _VAGUE_REASON.search(reason) else ""
+    if failure:
         match = _UNREACHABLE.search(failure)
         if match and match["address"] not in bootstrap_addresses(options):
             return f"cannot reach {match['address']}, which a broker has in advertised.listeners: {match['cause']}"
         if " in state " not in reason:  # Otherwise the reason is a connection error itself.
             reason += "; last connection error: " + " ".join(re.sub(r"^\[thrd:\S+ ", "", failure).split())
-    return next((f"{reason}; {remedy}" for symptom, remedy in _REMEDIES.items() if re.search(symptom, reason)), reason)
+    for symptom, remedy in _REMEDIES.items():
+        if re.search(symptom, reason):
+            return f"{reason}; {remedy}"
+    return reason
 
 
 def bootstrap_addresses(options: Mapping[str, Any]) -> set[str]:

@@ -144,8 +144,9 @@ class Membership:
         `close` would run it too, and then a second one for its own revocation. librdkafka can end the membership
         between the two. The second then waits for an answer for ever, and holds the GIL, which freezes the process.
         """
-        while (event := self.consumer.poll(0)) is not None and event.error():
-            pass
+        while (event := self.consumer.poll(0)) is not None:
+            if not event.error():
+                break
 
     def _on_commit(self, error: Any, partitions: list[TopicPartition]) -> None:
         if self._has_left:

@@ -185,7 +185,8 @@ def producer_options(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
     option, and `MissingExtra` if IAM needs a package that is not installed.
     """
     user_options = {ALIASES.get(name, name): value for name, value in config.client.items()}
-    if isinstance(servers := user_options.get("bootstrap.servers"), str):
+    servers = user_options.get("bootstrap.servers")
+    if isinstance(servers, str):
         # Platforms such as Heroku give URLs, with schemes that librdkafka does not know.
         user_options["bootstrap.servers"] = re.sub(r"kafka(\+ssl)?://", "", servers.strip("\"'"))
         if "kafka+ssl://" in servers and config.options.aws_iam_region is None:

@@ -29,9 +29,11 @@ _NOTE: Final = re.compile(r"outbox-relay at=(\d+) running=([01]) suspect=(\d+) e
 
 def ended_ranges(offset: int, note: str | None) -> list[tuple[int, int]]:
     """Return the half-open ranges of offsets that a commit's note marks as finished."""
-    if not (match := _NOTE.fullmatch(note or "")) or int(match[1]) != offset:
+    match = _NOTE.fullmatch(note or "")
+    if not match or int(match[1]) != offset:
         return []
-    bounds = list(accumulate(map(int, filter(None, match[4].split(","))), initial=offset))[1:]
+    lengths = [int(length) for length in match[4].split(",") if length]
+    bounds = list(accumulate(lengths, initial=offset))[1:]
     return list(zip(bounds[::2], bounds[1::2], strict=False))
 
 
@@ -64,7 +66,8 @@ class Progress:
         if match and int(match[1]) == offset:
             self.follows_crash = match[2] == "1"
             self.suspect_below = int(match[3])
-            self._finished_ranges.extend(ranges := ended_ranges(offset, note))
+            ranges = ended_ranges(offset, note)
+            self._finished_ranges.extend(ranges)
             self.repeated_below = max((high for low, high in ranges if low == high), default=0)
 
     def take(self, offset: int) -> bool:
@@ -88,10 +91,12 @@ class Progress:
         # The next owner repeats the records that have started here, and the finished ones that do not fit in the note.
         started_below = self.next if len(self.unfinished) > self.released else 0
         omitted_below = ranges[-1][1] if len(ranges) > MAX_RANGES else 0
-        if not is_running and (repeated_below := max(self.repeated_below, started_below, omitted_below)) > first:
+        repeated_below = max(self.repeated_below, started_below, omitted_below)
+        if not is_running and repeated_below > first:
             empty_range_at = max(repeated_below, bounds[-1])
             bounds += [empty_range_at, empty_range_at]
         ended = ",".join(str(high - low) for low, high in pairwise(bounds))
-        suspect_end = max(self.suspect_below, min(self.next, self.end_after_crash or 0) if is_running else 0)
+        retried_below = min(self.next, self.end_after_crash or 0) if is_running else 0
+        suspect_end = max(self.suspect_below, retried_below)
         suspect_below = suspect_end if suspect_end > first else 0
         return first, f"outbox-relay at={first} running={is_running:d} suspect={suspect_below} ended={ended}"

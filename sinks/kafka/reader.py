@@ -273,7 +273,9 @@ class LagReader(TopicReader):
         measurement = self._last_measurements.get(group)
         is_empty = None
         if measurement is not None and measurement[:2] == (starts, ends):
-            is_empty = next(self.between(starts, ends), None) is None if measurement[2] is None else measurement[2]
+            is_empty = measurement[2]
+            if is_empty is None:
+                is_empty = next(self.between(starts, ends), None) is None
         self._last_measurements[group] = (starts, ends, is_empty)
         return bool(is_empty)
 

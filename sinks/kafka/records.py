@@ -53,7 +53,12 @@ def to_record(
     texts: Sequence[tuple[str, str | None]] = ()
     size = _OVERHEAD
     if envelope is None:
-        value = None if tombstone else payload if payload is not None else body or b""
+        if tombstone:
+            value = None
+        elif payload is not None:
+            value = payload
+        else:
+            value = body or b""
         key = None if key_text is None else key_text.encode()
         headers = [(MESSAGE_ID, uuid_bytes(message_id)), (KIND, kind.encode()), (CREATED_AT, rfc3339_bytes(created_us))]
         size += 4 * len(kind)

@@ -95,7 +95,8 @@ class KafkaTracker(Tracker):
             # Gaps are not updated while a partition has no leader, so `gaps` may end before the commit.
             if commit is None or commit.offset <= offset or (gaps and gaps.next <= offset):
                 return JobResult("unknown", f"not committed by group {name}")
-            if gaps and (skip_reason := gaps.skip_reason(offset)):
+            skip_reason = gaps.skip_reason(offset) if gaps else None
+            if skip_reason:
                 return JobResult(
                     "unknown", f"group {name} may have skipped {partition}:{offset}, because {skip_reason}"
                 )
@@ -141,7 +142,8 @@ class KafkaTracker(Tracker):
             note = self._group_note(name)
             noted_keys = (key.rpartition(":") for key in note["partitions"])
             members = [digest(member.encode()) for member in group.members]
-            for partition in partitions | ({(topic, int(number)) for topic, _, number in noted_keys} & ranges.keys()):
+            noted_partitions = {(topic, int(number)) for topic, _, number in noted_keys} & ranges.keys()
+            for partition in partitions | noted_partitions:
                 gaps = self._gaps(name, partition)
                 commit = self._valid_commit(group, partition)
                 first_offset, end = ranges[partition]
@@ -182,9 +184,11 @@ def _skip_reason(
         is_same_start = last_check["held"] and is_assigned and old_members == members
         return "" if is_same_start else _NO_START
     # Kafka allows a reset only while a group has no members. Some clients never send an epoch.
-    if not ({*old_members} & {*members} or commit.has_epoch) and (last_check["epoch"] or not (old_members or members)):
-        return _RESET
-    return ""
+    remaining_members = {*old_members} & {*members}
+    if remaining_members or commit.has_epoch:
+        return ""
+    was_empty = not (old_members or members)
+    return _RESET if last_check["epoch"] or was_empty else ""
 
 
 def _topic_pattern(literals: Sequence[str]) -> str:

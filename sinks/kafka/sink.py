@@ -13,7 +13,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import cache
-from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID, uuid4
 
@@ -372,7 +371,8 @@ class PlainSender:
             self.close()
         if state.batch.receipts is not None and state.batch.receipts.ledger is not None:
             # A cut-over cannot roll back a record that librdkafka has queued, so detect an outage before producing.
-            for position in islice(state.outcomes.undecided(), 1):
+            position = next(state.outcomes.undecided(), None)
+            if position is not None:
                 self._client(alone=False).topic(state.record(position).topic, state.deadline)
         if state.outcomes.left():
             self._classifier.count_partitions(state, self._client(alone=False))
@@ -412,5 +412,7 @@ def _record_unknown_outcomes(state: BatchState, positions: Sequence[int], report
     if state.batch.receipts is None:
         return
     for position, report in zip(positions, reports, strict=True):
-        if report is UNREPORTED or not (report is None or isinstance(report, Refused) or never_arrived(report)):
+        if report is None:
+            continue
+        if report is UNREPORTED or not (isinstance(report, Refused) or never_arrived(report)):
             state.batch.receipts.in_doubt.add(state.messages[position].id)

@@ -117,9 +117,8 @@ class KafkaSource(Source):
         with consumer_of(self._options, "read_committed", self._group) as consumer:
             if not (partitions := self._partitions(consumer)):
                 raise CannotRewind(f"Kafka has no topic {', '.join(self._topics)}")
-            ends, offsets = (
-                self._offsets_at(consumer, partitions, timestamp) for timestamp in (OFFSET_END, max(to_ms, 0))
-            )
+            ends = self._offsets_at(consumer, partitions, OFFSET_END)
+            offsets = self._offsets_at(consumer, partitions, max(to_ms, 0))
             starts = [
                 TopicPartition(*partition, ends[partition] if offset < 0 else offset)
                 for partition, offset in offsets.items()
@@ -140,17 +139,15 @@ class KafkaSource(Source):
             admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
             admin.poll(0)  # With OAUTHBEARER this fetches the token.
             group = admin.describe_consumer_groups([self._group], request_timeout=self._timeout)[self._group].result()
-        # Members that read other topics under the same group name take no records from this sink.
-        return [
-            match[1]
-            for member in group.members
-            if (match := _CLIENT_ID.fullmatch(member.client_id))
-            and any(
-                matches(topic, partition.topic)
-                for topic in self._topics
-                for partition in member.assignment.topic_partitions
-            )
-        ]
+        relay_ids = []
+        for member in group.members:
+            if (match := _CLIENT_ID.fullmatch(member.client_id)) is None:
+                continue
+            # Members that read other topics under the same group name take no records from this sink.
+            partitions = member.assignment.topic_partitions
+            if any(matches(topic, partition.topic) for topic in self._topics for partition in partitions):
+                relay_ids.append(match[1])
+        return relay_ids
 
     def conflict_with(self, other: Source) -> str | None:
         if not (isinstance(other, KafkaSource) and other._group == self._group):
@@ -206,7 +203,9 @@ class KafkaSource(Source):
     def _leave(self, wait_s: float = 0.0) -> None:
         """Close the client without a further commit."""
         self._forget(list(self._progress))
-        member, self._member, self._consumer = self._member, None, None
+        member = self._member
+        self._member = None
+        self._consumer = None
         self._withheld = None
         self._is_paused = False
         if member is not None:
@@ -221,9 +220,8 @@ class KafkaSource(Source):
     def _on_revoke(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         if consumer is self._consumer:
             revoked_partitions = [(partition.topic, partition.partition) for partition in partitions]
-            if leases := [
-                progress.lease for partition in revoked_partitions if (progress := self._progress.get(partition))
-            ]:
+            leases = [progress.lease for partition in revoked_partitions if (progress := self._progress.get(partition))]
+            if leases:
                 self._owner.wind_down(leases)
             # librdkafka releases the partitions only after Kafka has answered this commit.
             self._commit(revoked_partitions, is_running=False)
@@ -247,7 +245,9 @@ class KafkaSource(Source):
         backlog = [message for messages in self._buffers.values() for message in messages]
         is_full = self._withheld is not None or sum(map(len, backlog)) >= self._subscription.fetch_bytes
         has_next = limit and backlog and self._withheld is None
-        self._buffer_messages(self._poll(0 if is_full else max(limit - len(backlog), 0), 0.0 if has_next else wait_s))
+        poll_limit = 0 if is_full else max(limit - len(backlog), 0)
+        poll_wait_s = 0.0 if has_next else wait_s
+        self._buffer_messages(self._poll(poll_limit, poll_wait_s))
         if self._withheld is None:
             if not (limit and self._load_progress(self._buffers)):
                 return []
@@ -306,11 +306,9 @@ class KafkaSource(Source):
                 messages = self._buffers.pop(partition)
                 sizes = list(accumulate(map(len, messages[:limit])))
                 count = min(bisect_left(sizes, bytes_left) + 1, len(sizes))
-                messages_by_partition[partition], limit, bytes_left = (
-                    messages[:count],
-                    limit - count,
-                    bytes_left - sizes[count - 1],
-                )
+                messages_by_partition[partition] = messages[:count]
+                limit -= count
+                bytes_left -= sizes[count - 1]
                 if count < len(messages):
                     self._buffers[partition] = messages[count:]
         return messages_by_partition
@@ -327,7 +325,8 @@ class KafkaSource(Source):
                 progress.is_new = False
                 progress.committed = None
             for message in messages:
-                if progress.take(offset := message.offset()):
+                offset = message.offset()
+                if progress.take(offset):
                     record = _record_of(message, foreign_kind, progress.lease, (progress, offset))
                     record.crashes = 2 if offset < progress.suspect_below else 0
                     record.may_be_repeated = offset < progress.repeated_below
@@ -336,11 +335,8 @@ class KafkaSource(Source):
 
     def _load_progress(self, partitions: Iterable[Partition]) -> bool:
         """Load the commits of the partitions that have no progress yet. Return False if the caller must retry later."""
-        if not (
-            new_partitions := [
-                TopicPartition(*partition) for partition in partitions if self._progress[partition] is None
-            ]
-        ):
+        new_partitions = [TopicPartition(*partition) for partition in partitions if self._progress[partition] is None]
+        if not new_partitions:
             return True
         try:
             commits = self._consumer.committed(new_partitions, self._coordinator_timeout_s)
@@ -386,7 +382,8 @@ class KafkaSource(Source):
     def _check_recovery(self, problem: str) -> None:
         """Raise `SinkUnavailable`, unless this consumer can read the group's offsets in a topic that exists."""
         with suppress(KafkaException, SinkUnavailable):
-            if not self._is_denied and (partitions := self._partitions(self._consumer, 1.0)):
+            partitions = [] if self._is_denied else self._partitions(self._consumer, 1.0)
+            if partitions:
                 offsets_of(self._consumer.committed([TopicPartition(*partitions[0])], 1.0))
                 self._error = None
                 return
@@ -407,14 +404,13 @@ class KafkaSource(Source):
         drained_partitions = [
             TopicPartition(*partition) for partition in self._progress if partition not in self._buffers
         ]
-        for position in self._consumer.position(drained_partitions) if drained_partitions else ():
+        positions = self._consumer.position(drained_partitions) if drained_partitions else ()
+        for position in positions:
             partition = (position.topic, position.partition)
-            if (
-                position.offset >= 0
-                and self._load_progress([partition])
-                and (progress := self._progress[partition])
-                and position.offset > progress.next
-            ):
+            if position.offset < 0 or not self._load_progress([partition]):
+                continue
+            progress = self._progress[partition]
+            if progress and position.offset > progress.next:
                 self._progress_at(partition, position.offset).next = position.offset
         self._commit(self._progress, is_running=True, repeats=member.needs_proof)
 
@@ -422,8 +418,10 @@ class KafkaSource(Source):
         """Commit the offsets that have changed, or with `repeats` all. The next commit makes up for a failure."""
         offsets = []
         for partition in partitions:
-            if (progress := self._progress.get(partition)) and progress.next >= 0 and not progress.lease.is_lost():
-                previous_commit, progress.committed = progress.committed, progress.commit(is_running=is_running)
+            progress = self._progress.get(partition)
+            if progress and progress.next >= 0 and not progress.lease.is_lost():
+                previous_commit = progress.committed
+                progress.committed = progress.commit(is_running=is_running)
                 if repeats or progress.committed != previous_commit:
                     offsets.append(TopicPartition(*partition, *progress.committed))
         if offsets and self._member is not None:
@@ -495,7 +493,8 @@ def _regex(pattern: str) -> str:
 def _record_of(message: Any, foreign_kind: str | None, lease: BrokerLease, position: Any) -> Record:
     fields: dict[str, Any] = {}
     headers: dict[str, Any] = {}
-    key, value = message.key(), message.value()
+    key = message.key()
+    value = message.value()
     try:
         raw_headers = message.headers() or ()
     except (UnicodeDecodeError, SystemError):  # confluent-kafka returns no headers if any name is not UTF-8.
@@ -513,12 +512,10 @@ def _record_of(message: Any, foreign_kind: str | None, lease: BrokerLease, posit
         return record_of(fields, key, value or b"", headers, lease, position)
     except Unreadable as error:
         headers |= {name: text_of(content) for name, content in raw_headers if name in _FIELDS}
-        topic, partition, offset, time_ms = (
-            message.topic(),
-            message.partition(),
-            message.offset(),
-            message.timestamp()[1],
-        )
+        topic = message.topic()
+        partition = message.partition()
+        offset = message.offset()
+        time_ms = message.timestamp()[1]
         location = f"topic {topic}, partition {partition}, offset {offset}"
         # The timestamp keeps the identity unique if the topic is recreated, and its offsets start again.
         raw_record = RawRecord(

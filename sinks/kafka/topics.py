@@ -192,7 +192,8 @@ class TopicCache:
         deadline = state.deadline
         # Check new topics first, because a topic that was unavailable a moment ago probably still is.
         topics_to_check = sorted(topics - self._available, key=self._unavailable.__contains__)
-        topics_to_check += self._due_for_recount(topics & self._available) if state.ordered else ()
+        if state.ordered:
+            topics_to_check += self._due_for_recount(topics & self._available)
         old_counts = {topic: self._partitions[topic] for topic in topics_to_check if topic in self._partitions}
         producer_topics = [topic for topic in topics_to_check if topic not in self._denied][:MAX_SINGLE_REQUESTS]
         admin_topics = [topic for topic in topics_to_check if topic not in producer_topics]
@@ -229,7 +230,8 @@ class TopicCache:
         return [topic for topic in topics if self._counted_at.get(topic, counted_since) <= counted_since]
 
     def _note_partitions(self, topic: str, count: int) -> None:
-        self._partitions[topic], self._counted_at[topic] = count, time.monotonic()
+        self._partitions[topic] = count
+        self._counted_at[topic] = time.monotonic()
 
     def defer_denied(self, state: BatchState) -> None:
         """Ask Kafka about the topics of the messages without an outcome, and defer the messages whose topic denies
@@ -247,7 +249,9 @@ class TopicCache:
         self._unavailable.update(errors)
         self._denied &= self._unavailable
         self._denied.update(topic for topic, error in errors.items() if is_denied(error))
-        for position in state.outcomes.undecided() if errors else ():
+        if not errors:
+            return
+        for position in state.outcomes.undecided():
             topic = state.record(position).topic
             if topic in errors:
                 state.outcomes[position] = deferral(errors[topic], topic)

@@ -100,13 +100,15 @@ class TransactionalSender:
         if self._classifier.topics.defer_unavailable(state, self._prepare_session(state).client):
             self.close()
         self._history.decide_earlier(state)
-        for position in state.outcomes.undecided() if state.batch.withdrawn else ():
-            if state.messages[position].id in state.batch.withdrawn:
-                state.outcomes[position] = Reject("given up")
+        if state.batch.withdrawn:
+            _reject_withdrawn(state)
         reason = "no answer in time"
         stall_count = 0
         commit_in_doubt: CommitInDoubt | None = None
-        while (wave := state.wave()).positions and not state.deadline.over and stall_count < MAX_STALLED_TRANSACTIONS:
+        while True:
+            wave = state.wave()
+            if not wave.positions or state.deadline.over or stall_count >= MAX_STALLED_TRANSACTIONS:
+                break
             progress_before = state.progress()
             try:
                 session = self._prepare_session(state, alone=wave.alone)
@@ -196,3 +198,10 @@ class TransactionalSender:
             self._session = self._take_over(identity, deadline, alone=alone)
             self._session_key = session_key
         return self._session
+
+
+def _reject_withdrawn(state: BatchState) -> None:
+    """Reject each withdrawn message that has no outcome yet."""
+    for position in state.outcomes.undecided():
+        if state.messages[position].id in state.batch.withdrawn:
+            state.outcomes[position] = Reject("given up")

@@ -57,7 +57,9 @@ def partition_of(partitioner: str, key: bytes | None, partitions: int) -> int | 
     """Return the partition of a key; None if the partitioner chooses at random."""
     function = PARTITIONERS.get(partitioner.removesuffix("_random"))
     is_random = key is None or (not key and partitioner == "consistent_random")
-    return None if function is None or is_random else function(key or b"", partitions)
+    if function is None or is_random:
+        return None
+    return function(key or b"", partitions)
 
 
 def their_partitioner(
@@ -148,10 +150,8 @@ def as_toml(changes: Changes) -> str | None:
 
 def _candidate_changes(options: KafkaOptions, code: str, pairs: Sequence[Pair], example: Pair) -> Iterator[Changes]:
     """Yield changes that may remove a difference, the smallest first."""
-    message = example.row.message
-    their_record = example.their_record
     if code == "topic":
-        yield from ({"topic": template} for template in _templates(message, their_record.topic))
+        yield from ({"topic": template} for template in _templates(example.row.message, example.their_record.topic))
     elif options.envelope != "debezium":
         # The Debezium envelope drops all headers but `id`, so try it only if the producer's records have that header.
         if options.schema_registry is None and all(part_of(pair.their_record, f"{HEADER}id") for pair in pairs):
@@ -159,34 +159,48 @@ def _candidate_changes(options: KafkaOptions, code: str, pairs: Sequence[Pair], 
             further_changes = [{}, *_candidate_changes(debezium, code, pairs, example)]
             yield from ({"envelope": "debezium", **changes} for changes in further_changes)
     elif code.startswith(HEADER):
-        name = code.removeprefix(HEADER)
-        yield {"headers": {header: template for header, template in options.headers.items() if header != name}}
-        # A null column gives a header without a value, which cannot be traced to a column. Use a pair that has a value.
-        for pair in [pair for pair in pairs if any(part_of(pair.their_record, code))][:1]:
-            text = b"".join(filter(None, part_of(pair.their_record, code))).decode(errors="replace")
-            yield from (
-                {"headers": {**options.headers, name: template}} for template in _templates(pair.row.message, text, 0)
-            )
-            # Several columns may have this value. Prefer the column with the header's name, and then columns without a
-            # configured type, because changing a type could break another header.
-            columns = sorted(
-                columns_with(pair.row.message, text),
-                key=lambda column: (column[0] != name, column[0] in options.header_types),
-            )
-            for column, column_type in columns:
-                yield {
-                    "headers": {**options.headers, name: Template(f"{{header.{column}}}")},
-                    "header_types": {**options.header_types, column: column_type},
-                }
+        yield from _header_changes(options, code, pairs)
     elif options.schema_registry is None or (code == "key" and not options.schema_registry.key_subject):
-        match = next(filter(None, (_SCHEMA.match(part_of(pair.their_record, code) or b"") for pair in pairs)), None)
-        schemas = (
-            [{}, {f"{code}_schema": match[1].decode(errors="replace")}] if match and _is_schema(match[1]) else [{}]
-        )
-        tombstones = [{}, {"tombstone_on_empty_payload": not options.tombstone_on_empty_payload}]
-        for tombstone in tombstones if code == "value" else [{}]:
-            for converter in (getattr(options, f"{code}_converter"), *get_args(Converter)):
-                yield from ({f"{code}_converter": converter, **schema, **tombstone} for schema in schemas)
+        yield from _converter_changes(options, code, pairs)
+
+
+def _header_changes(options: KafkaOptions, code: str, pairs: Sequence[Pair]) -> Iterator[Changes]:
+    """Yield changes of the Debezium envelope that may make the header `code` equal."""
+    name = code.removeprefix(HEADER)
+    yield {"headers": {header: template for header, template in options.headers.items() if header != name}}
+    # A null column gives a header without a value, which cannot be traced to a column. Use a pair that has a value.
+    pair = next((pair for pair in pairs if any(part_of(pair.their_record, code))), None)
+    if pair is None:
+        return
+    text = b"".join(filter(None, part_of(pair.their_record, code))).decode(errors="replace")
+    for template in _templates(pair.row.message, text, 0):
+        yield {"headers": {**options.headers, name: template}}
+    # Several columns may have this value. Prefer the column with the header's name, and then columns without a
+    # configured type, because changing a type could break another header.
+    columns = sorted(
+        columns_with(pair.row.message, text),
+        key=lambda column: (column[0] != name, column[0] in options.header_types),
+    )
+    for column, column_type in columns:
+        yield {
+            "headers": {**options.headers, name: Template(f"{{header.{column}}}")},
+            "header_types": {**options.header_types, column: column_type},
+        }
+
+
+def _converter_changes(options: KafkaOptions, code: str, pairs: Sequence[Pair]) -> Iterator[Changes]:
+    """Yield changes of the Debezium envelope that may make the part `code`, the key or the value, equal."""
+    schema_matches = (_SCHEMA.match(part_of(pair.their_record, code) or b"") for pair in pairs)
+    match = next(filter(None, schema_matches), None)
+    schemas: list[Changes] = [{}]
+    if match and _is_schema(match[1]):
+        schemas.append({f"{code}_schema": match[1].decode(errors="replace")})
+    tombstones: list[Changes] = [{}]
+    if code == "value":
+        tombstones.append({"tombstone_on_empty_payload": not options.tombstone_on_empty_payload})
+    for tombstone in tombstones:
+        for converter in (getattr(options, f"{code}_converter"), *get_args(Converter)):
+            yield from ({f"{code}_converter": converter, **schema, **tombstone} for schema in schemas)
 
 
 def _is_schema(text: bytes) -> bool:
@@ -213,9 +227,12 @@ def _templates(message: Message, text: str, max_literal: int = 249) -> Iterator[
         if value is not None and not isinstance(value, dict | list)
     }
     for placeholder, value in sorted(texts.items(), key=lambda item: -len(item[1])):
-        prefix, matched_text, suffix = text.partition(value) if value else ("", "", "")
-        is_usable = matched_text and (not prefix + suffix or placeholder != "key")
-        if is_usable and len(prefix + suffix) <= max_literal:
+        if not value or value not in text:
+            continue
+        if placeholder == "key" and value != text:
+            continue
+        prefix, _, suffix = text.partition(value)
+        if len(prefix + suffix) <= max_literal:
             yield Template(f"{escaped(prefix)}{{{placeholder}}}{escaped(suffix)}")
     if 0 < len(text) <= max_literal:
         yield Template(escaped(text))

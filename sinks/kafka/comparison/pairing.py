@@ -41,10 +41,14 @@ SPARE_CANDIDATES: Final = 10
 for a similar record also tries this many candidates for each of a row's rarest fields.
 """
 
+
+def _parse_float(text: str) -> int | float:
+    number = float(text)
+    return int(number) if number.is_integer() else number
+
+
 _ENCODER: Final = json.JSONEncoder(sort_keys=True)
-_DECODER: Final = json.JSONDecoder(
-    parse_float=lambda text: int(number) if (number := float(text)).is_integer() else number
-)
+_DECODER: Final = json.JSONDecoder(parse_float=_parse_float)
 """Reads `10.00` as `10`, so that both have the same signatures."""
 
 Signature = tuple[Hashable, ...]
@@ -129,13 +133,13 @@ class Pairing:
                 pair.our_record.topic for pair in pairs.values() if pair.our_record.topic == pair.their_record.topic
             }
             for index, signature in by_rank[rank]:
-                if index not in pairs and (
-                    candidate := next(self._unused_candidates(index, signature, used_numbers, confirmed_topics), None)
-                ):
-                    used_numbers.add(candidate[0])
-                    pairs[index] = Pair(
-                        *self._samples[index], candidate[1], self._first_offset(signature, candidate[1])
-                    )
+                if index in pairs:
+                    continue
+                if candidate := next(self._unused_candidates(index, signature, used_numbers, confirmed_topics), None):
+                    number, their_record = candidate
+                    used_numbers.add(number)
+                    first_offset = self._first_offset(signature, their_record)
+                    pairs[index] = Pair(*self._samples[index], their_record, first_offset)
         while self._pair_similar(pairs, used_numbers):
             pass
         return [pairs[index] for index in sorted(pairs)]
@@ -162,10 +166,11 @@ class Pairing:
         expects_similar = not pairs or any(pair.is_similar for pair in pairs.values())
         matches = []
         for index, (row, record) in enumerate(self._samples):
+            if index in pairs:
+                continue
             # Skip a row that may have no record, because it could be paired with the record of an earlier event.
-            if index in pairs or not (
-                expects_similar or (row.is_recent and row.scope == "included" and not row.is_waiting)
-            ):
+            expects_record = expects_similar or (row.is_recent and row.scope == "included" and not row.is_waiting)
+            if not expects_record:
                 continue
             our_fields = set(_field_signatures(record))
             candidates = {
@@ -248,7 +253,10 @@ def _layers(data: bytes | None) -> Iterator[Any]:
     for _ in range(MAX_LAYERS):
         if isinstance(value, dict) and "payload" in value:
             value = value["payload"]
-        elif isinstance(value, str) and (inner := _decode_string(value)) != value:
+        elif isinstance(value, str):
+            inner = _decode_string(value)
+            if inner == value:
+                return
             value = inner
         else:
             return
@@ -266,10 +274,12 @@ def _decode_string(text: str) -> Any:
 
 def parsed(data: bytes | None) -> Any:
     """Parse the data as JSON. Data that is not JSON is returned as a string."""
+    if not data:
+        return None
     try:
-        return _DECODER.decode(data.decode()) if data else None
+        return _DECODER.decode(data.decode())
     except (ValueError, RecursionError):
-        return data and data.decode(errors="backslashreplace")
+        return data.decode(errors="backslashreplace")
 
 
 def _canonical_json(value: Any) -> str:

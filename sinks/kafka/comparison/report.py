@@ -112,7 +112,8 @@ def compare(
         try:
             samples.append((row, sink.consumer_record(row.message)))
         except Unsendable as error:
-            rejections += [(row, str(error))] if row.scope == "included" else []
+            if row.scope == "included":
+                rejections.append((row, str(error)))
     if rejections:
         description = f"the sink would reject them: {rejections[0][1]}"
         result.differences.append(Difference("rejected", description, len(rejections), rejections[0][0].id))
@@ -123,10 +124,14 @@ def compare(
         name.startswith(DEBEZIUM_HEADER_PREFIX) for pair in search.pairs for name, _ in pair.their_record.headers
     )
     groups: defaultdict[str, list[Pair]] = defaultdict(list)
+    pairs = []
     for pair in search.pairs:
-        is_ours = _may_be_ours(pair, is_debezium=is_debezium)
-        groups["relayed" if is_ours else "excluded" if pair.row.scope == "excluded" else ""].append(pair)
-    pairs = groups.pop("", [])
+        if _may_be_ours(pair, is_debezium=is_debezium):
+            groups["relayed"].append(pair)
+        elif pair.row.scope == "excluded":
+            groups["excluded"].append(pair)
+        else:
+            pairs.append(pair)
     groups["resend"] = [pair for pair in pairs if pair.row.is_waiting]
     result.differences += _part_differences(sink, pairs, with_values=with_values)
     result.differences += _partition_differences(sink, pairs, search.partitions)
@@ -134,7 +139,9 @@ def compare(
     order_checks = list(_order_checks(pairs))
     groups["order"] = [pair for pair, is_inverted in order_checks if is_inverted]
     result.differences += [_difference(code, [pair.row for pair in group]) for code, group in groups.items() if group]
-    result.compared, result.topics, result.has_records = len(pairs), search.topics, search.has_records
+    result.compared = len(pairs)
+    result.topics = search.topics
+    result.has_records = search.has_records
     result.may_change |= any(pair.row.is_waiting or pair.is_similar for pair in pairs)
     if not order_checks:
         result.not_checked["order"] = "the order of any key, because no two records of a key could be placed"
@@ -170,9 +177,12 @@ def _add_missing(result: Comparison, search: Search, sink: SinkModel) -> None:
     for row, cause in search.causes(sink):
         is_too_old = cause == "expired" or (cause == "unread" and not row.is_recent)
         if row.scope == "included" or not search.pairs:
-            groups[cause, is_too_old and not row.is_waiting].append(row)
+            is_uncheckable = is_too_old and not row.is_waiting
+            groups[cause, is_uncheckable].append(row)
         # Without a creation time, a row that the producer has yet to send can look like an old row.
-        result.may_change |= row.scope == "included" and row.is_recent and not (is_too_old and row.message.created_us)
+        is_surely_old = is_too_old and bool(row.message.created_us)
+        if row.scope == "included" and row.is_recent and not is_surely_old:
+            result.may_change = True
     for (cause, is_uncheckable), rows in groups.items():
         kinds = sorted({row.message.kind for row in rows})
         if is_uncheckable:
@@ -181,7 +191,10 @@ def _add_missing(result: Comparison, search: Search, sink: SinkModel) -> None:
             continue
         difference = _difference({"no_topic": "topic", "expired": "resend"}.get(cause, "missing"), rows, cause)
         if search.pairs and difference.code != "resend":
-            difference.names = [cause] if cause == "unsent" else kinds if len(kinds) <= MAX_NAMES else []
+            if cause == "unsent":
+                difference.names = [cause]
+            else:
+                difference.names = kinds if len(kinds) <= MAX_NAMES else []
         if cause == "no_topic":
             difference.ours = sink.consumer_record(rows[0].message).topic
             difference.theirs = "(not found)"
@@ -230,7 +243,8 @@ def _part_differences(sink: SinkModel, pairs: Sequence[Pair], *, with_values: bo
         groups: defaultdict[str, list[Pair]] = defaultdict(list)
         for pair in pairs:
             if part_of(pair.our_record, part) != part_of(pair.their_record, part):
-                for code in _value_codes(pair) if part == "value" else [part]:
+                codes = _value_codes(pair) if part == "value" else [part]
+                for code in codes:
                     groups[code].append(pair)
         for code, unequal_pairs in sorted(groups.items()):
             difference = _describe_difference(code, unequal_pairs)
@@ -238,18 +252,17 @@ def _part_differences(sink: SinkModel, pairs: Sequence[Pair], *, with_values: bo
             if not difference.is_accepted:
                 changes = changes_for(sink, part, pairs, example)
                 difference.setting = as_toml(changes)
-                difference.advice = (
-                    None
-                    if changes
-                    else difference.advice or FALLBACK_ADVICE[HEADER if part.startswith(HEADER) else part]
-                )
-                if part.startswith(HEADER) and "envelope" not in changes:
+                is_header = part.startswith(HEADER)
+                if changes:
+                    difference.advice = None
+                elif not difference.advice:
+                    difference.advice = FALLBACK_ADVICE[HEADER if is_header else part]
+                if is_header and "envelope" not in changes:
                     # All headers share one setting, so the advice for the next header must include this change.
                     sink = sink._replace(options=sink.options.model_copy(update=changes))
             if with_values or part == "topic":
-                difference.ours, difference.theirs = (
-                    _format_part(part_of(record, part)) for record in (example.our_record, example.their_record)
-                )
+                difference.ours = _format_part(part_of(example.our_record, part))
+                difference.theirs = _format_part(part_of(example.their_record, part))
             yield difference
 
 
@@ -264,7 +277,9 @@ def _value_codes(pair: Pair) -> list[str]:
     if without_nulls(our_value) == without_nulls(their_value):
         return ["nulls"]
     fields = _changed_fields(pair)
-    return ["value", "nulls"] if fields and changed_fields(our_value, their_value) - fields else ["value"]
+    if fields and changed_fields(our_value, their_value) - fields:
+        return ["value", "nulls"]
+    return ["value"]
 
 
 def _changed_fields(pair: Pair) -> set[str]:
@@ -277,28 +292,28 @@ def _describe_difference(code: str, unequal_pairs: Sequence[Pair]) -> Difference
     if code in EXPLANATIONS:
         return _difference(code, [pair.row for pair in unequal_pairs])
     difference = Difference(code, f"the {code} differs", len(unequal_pairs), unequal_pairs[0].row.id)
-    our_parts, their_parts = zip(
-        *((part_of(pair.our_record, code), part_of(pair.their_record, code)) for pair in unequal_pairs), strict=True
-    )
+    our_parts = [part_of(pair.our_record, code) for pair in unequal_pairs]
+    their_parts = [part_of(pair.their_record, code) for pair in unequal_pairs]
     if code.startswith(HEADER):
         name = code.removeprefix(HEADER)
         difference.what = "the header has another value"
         if not any(their_parts):
-            difference.what, difference.is_accepted = "only the relay sends this header", name in OUR_HEADERS
+            difference.what = "only the relay sends this header"
+            difference.is_accepted = name in OUR_HEADERS
             difference.cause = "extra"
             difference.advice = (
                 None if difference.is_accepted else f"leave it out if you can, or pass --accept {shlex.quote(code)}"
             )
         elif not any(our_parts):
-            difference.what, difference.is_accepted = (
-                "the relay lacks this header",
-                name.startswith(DEBEZIUM_HEADER_PREFIX),
-            )
+            difference.what = "the relay lacks this header"
+            difference.is_accepted = name.startswith(DEBEZIUM_HEADER_PREFIX)
     elif code == "value" and all(value is None for value in their_parts):
         difference.what = "their record is a tombstone, and ours is not"
-    elif code == "value" and all(fields := list(map(_changed_fields, unequal_pairs))):
-        names = sorted({name for paths in fields for name in paths})
-        difference.names = names if len(names) <= MAX_NAMES else []
+    elif code == "value":
+        fields = [_changed_fields(pair) for pair in unequal_pairs]
+        if all(fields):
+            names = sorted({name for paths in fields for name in paths})
+            difference.names = names if len(names) <= MAX_NAMES else []
     return difference
 
 
@@ -326,10 +341,8 @@ def _partition_differences(
         f"{key_count:,} of {len({pair.their_record.key for pair in pairs}):,} keys would change their partition"
     )
     difference = Difference("partition", description, len(mismatches), example.row.id)
-    difference.ours, difference.theirs = (
-        "any" if partition is None else str(partition),
-        str(example.their_record.partition),
-    )
+    difference.ours = "any" if partition is None else str(partition)
+    difference.theirs = str(example.their_record.partition)
     their_records = [pair.their_record for pair in pairs]
     partitioner = their_partitioner(their_records, partitions, sink.partitioner)
     if partitioner is None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from sinks.base import SinkUnavailable
-from sinks.contract.takeover import SampleRow
+from sinks.contract.takeover import Position, SampleRow
 from sinks.kafka.comparison.advice import SinkModel, partition_of
 from sinks.kafka.comparison.pairing import CLOCK_SKEW_US, ConsumerRecord, Pair, Pairing
 from sinks.kafka.reader import TopicReader
@@ -23,6 +23,13 @@ MAX_SIMILAR_TOPICS: Final = 10
 def _extends(name: str, topic: str) -> bool:
     """Return whether `name` is `topic` with a prefix or a suffix, as in `shop.orders`. The case may differ."""
     return not name.startswith("__") and bool(re.search(rf"(?i)(^|[._-]){re.escape(topic)}($|[._-])", name))
+
+
+def _is_after(position: Position | None, last_position: Position | None) -> bool:
+    """Return whether a row comes after the last paired row. Any row does if no paired row has a position."""
+    if last_position is None:
+        return True
+    return position is not None and position > last_position
 
 
 class Search:
@@ -90,7 +97,10 @@ class Search:
             self._pairing.forget(topic)
             for partition, (low, _) in ranges.items():
                 self._first_us.pop(partition, None)
-                self._gap_causes[partition] = "unread" if starts[partition] > low else "expired" if low else ""
+                if starts[partition] > low:
+                    self._gap_causes[partition] = "unread"
+                else:
+                    self._gap_causes[partition] = "expired" if low else ""
             for message in self._reader.between(starts, {partition: high for partition, (_, high) in ranges.items()}):
                 time_us = max(message.timestamp()[1], 0) * 1000
                 self._first_us.setdefault((topic, message.partition()), time_us)
@@ -102,19 +112,20 @@ class Search:
             # A record that only resembles its row may belong to another row, so keep searching for a better match. If
             # at least half of the pairs are like that, no better match is expected.
             weak_matches = [(pair.row, pair.our_record) for pair in self.pairs if pair.is_similar]
-            unresolved_samples = [*self.missing(), *(weak_matches if 2 * len(weak_matches) < len(self.pairs) else ())]
+            unresolved_samples = self.missing()
+            if 2 * len(weak_matches) < len(self.pairs):
+                unresolved_samples += weak_matches
             times = [
                 row.message.created_us for row, record in unresolved_samples if for_all_rows or record.topic == topic
             ]
-            unread_partitions = [partition for partition in ranges if self._gap_causes[partition] == "unread"]
-            if not (
-                times
-                and any(self._may_precede(min(times) - CLOCK_SKEW_US, partition) for partition in unread_partitions)
-            ):
+            if not times:
                 return
-            depth_budget = (
-                max_records - sum(high - starts[partition] for partition, (_, high) in ranges.items())
-            ) // len(unread_partitions)
+            earliest_us = min(times) - CLOCK_SKEW_US
+            unread_partitions = [partition for partition in ranges if self._gap_causes[partition] == "unread"]
+            if not any(self._may_precede(earliest_us, partition) for partition in unread_partitions):
+                return
+            read_count = sum(high - starts[partition] for partition, (_, high) in ranges.items())
+            depth_budget = (max_records - read_count) // len(unread_partitions)
             if depth_budget <= depth // 10:
                 return
             depth += min(9 * depth, depth_budget)
@@ -146,21 +157,22 @@ class Search:
             partitions = [
                 (topic, number) for number in range(self.partitions[topic]) if our_partition in (None, number)
             ]
-            # Without timestamps, assume that a record is in a gap only if its row is older than the paired rows.
-            gaps = {
-                self._gap_causes.get(partition)
-                for partition in partitions
-                if (
-                    self._may_precede(created_us, partition)
-                    if created_us and self._first_us.get(partition)
-                    else rank > oldest_by_partition.get(partition, oldest_rank)
-                )
-            }
+            gaps = set()
+            for partition in partitions:
+                if created_us and self._first_us.get(partition):
+                    may_be_in_gap = self._may_precede(created_us, partition)
+                else:
+                    # Without timestamps, assume a gap only if the row is older than the paired rows.
+                    may_be_in_gap = rank > oldest_by_partition.get(partition, oldest_rank)
+                if may_be_in_gap:
+                    gaps.add(self._gap_causes.get(partition))
             latest_us = self._pairing.latest_us(record)
             has_key = latest_us is not None
-            if not self.pairs and has_key and (not row.is_waiting or 0 < created_us < (latest_us or 0)):
+            has_later_record = latest_us is not None and 0 < created_us < latest_us
+            may_be_sent = not row.is_waiting or has_later_record
+            if not self.pairs and has_key and may_be_sent:
                 yield row, "other_values"
-            elif row.is_waiting and (last_position is None or (row.position or last_position) > last_position):
+            elif row.is_waiting and _is_after(row.position, last_position):
                 yield row, "unsent"
             elif "unread" in gaps:
                 yield row, "unread"

@@ -19,7 +19,11 @@ def _canonical_number(text: str) -> tuple[str]:
     """Return a number in a canonical form, without rounding. The result is a tuple because Python's 1 equals True."""
     sign, digits, exponent = Decimal(text).as_tuple()
     mantissa = "".join(map(str, digits)).rstrip("0")
-    return (f"{'-' * sign}{mantissa}e{int(exponent) + len(digits) - len(mantissa)}" if mantissa else "0",)
+    if not mantissa:
+        return ("0",)
+    minus = "-" if sign else ""
+    trailing_zeros = len(digits) - len(mantissa)
+    return (f"{minus}{mantissa}e{int(exponent) + trailing_zeros}",)
 
 
 _DECODER: Final = json.JSONDecoder(
@@ -40,7 +44,9 @@ def without_nulls(value: Any, depth: int = MAX_DEPTH) -> Any:
     if depth and isinstance(value, dict):
         fields = ((name, without_nulls(child, depth - 1)) for name, child in value.items())
         return {name: child for name, child in fields if child not in (None, [], {})}
-    return [without_nulls(child, depth - 1) for child in value] if depth and isinstance(value, list) else value
+    if depth and isinstance(value, list):
+        return [without_nulls(child, depth - 1) for child in value]
+    return value
 
 
 def leaves(value: Any, name: str = "", depth: int = MAX_DEPTH) -> Iterator[tuple[str, Any]]:
@@ -48,23 +54,28 @@ def leaves(value: Any, name: str = "", depth: int = MAX_DEPTH) -> Iterator[tuple
     if isinstance(value, str) and value.startswith(("{", "[")):
         value = meaning(value.encode(errors="replace"))
     if isinstance(value, dict | list):
-        for field, child in value.items() if isinstance(value, dict) else ((name, child) for child in value):
-            yield from leaves(child, field, depth - 1) if depth else ()
+        if not depth:
+            return
+        children = value.items() if isinstance(value, dict) else ((name, child) for child in value)
+        for field, child in children:
+            yield from leaves(child, field, depth - 1)
     elif value is not None:
         yield name.replace("_", "").lower(), value
 
 
 def changed_fields(our_value: Any, their_value: Any, depth: int = MAX_DEPTH) -> set[str]:
     """Return the paths of the fields in which two objects differ; none unless every difference has a printable name."""
-    if not (
-        depth
-        and isinstance(our_value, dict)
-        and isinstance(their_value, dict)
-        and our_value.keys() & their_value.keys()
-    ):
+    if not (depth and isinstance(our_value, dict) and isinstance(their_value, dict)):
+        return set()
+    if not our_value.keys() & their_value.keys():
         return set()
     names = [name for name in our_value | their_value if our_value.get(name, _ABSENT) != their_value.get(name, _ABSENT)]
     if not all(map(_FIELD_NAME.fullmatch, names)):
         return set()
-    subpaths = {name: changed_fields(our_value.get(name), their_value.get(name), depth - 1) for name in names}
-    return {path for name in names for path in [f"{name}.{subpath}" for subpath in subpaths[name]] or [name]}
+    paths: set[str] = set()
+    for name in names:
+        if subpaths := changed_fields(our_value.get(name), their_value.get(name), depth - 1):
+            paths.update(f"{name}.{subpath}" for subpath in subpaths)
+        else:
+            paths.add(name)
+    return paths

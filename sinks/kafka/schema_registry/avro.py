@@ -42,18 +42,19 @@ class AvroCodec:
         fields. If the schema is a record called `name`, return this codec.
         """
         root = self._root
-        fields = _fields(self._root)
         if isinstance(root, dict) and root["type"] == "record" and values.is_called(root["name"], name):
             return self
-        roots = list(_narrowed_unions(root, name)) + [
-            {**root, "fields": [{**field, "type": union} if other is field else other for other in fields]}
-            for field in fields
-            for union in _narrowed_unions(field["type"], name, keep_null=True)
-        ]
+        roots: list[Any] = list(_narrowed_unions(root, name))
+        fields = _fields(root)
+        for field in fields:
+            for union in _narrowed_unions(field["type"], name, keep_null=True):
+                narrowed_fields = [{**field, "type": union} if other is field else other for other in fields]
+                roots.append({**root, "fields": narrowed_fields})
         if len(roots) != 1:
             raise values.no_such_record(name)
         codec = copy.copy(self)
-        codec._root, codec.sole_field = roots[0], _sole_field(roots[0])
+        codec._root = roots[0]
+        codec.sole_field = _sole_field(roots[0])
         return codec
 
     def encode(self, text: bytes) -> bytes:
@@ -98,11 +99,14 @@ class _Conversion:
 
     def convert(self, schema: Any, value: Any) -> Any:
         if isinstance(schema, list):
-            if isinstance(result := self._convert_union(schema, value), Mismatch):
+            result = self._convert_union(schema, value)
+            if isinstance(result, Mismatch):
                 raise result
             return result
-        if "logicalType" in schema and (converted := _convert_logical(schema, value)) is not None:
-            return converted
+        if "logicalType" in schema:
+            converted = _convert_logical(schema, value)
+            if converted is not None:
+                return converted
         match schema["type"]:
             case "record":
                 return self._convert_record(schema, value)
@@ -153,9 +157,9 @@ class _Conversion:
         if key not in self._unions:
             # Try without dropping unknown fields first, so that a branch that keeps all fields is preferred.
             result = self._strict._convert_union(union, value) if self._strict else None
-            self._unions[key] = (
-                self._choose_branch(union, value) if result is None or type(result) is Mismatch else result
-            )
+            if result is None or type(result) is Mismatch:
+                result = self._choose_branch(union, value)
+            self._unions[key] = result
         return self._unions[key]
 
     def _choose_branch(self, union: list[Type], value: Any) -> Branch | Mismatch:
@@ -175,9 +179,10 @@ class _Conversion:
         if len(matches) > 1 and isinstance(value, dict):
             # Prefer to read {"Name": value} as the wrapper of a named type. Otherwise a payload could not select that
             # type in a union that also has a map.
-            matches = [
+            wrapped_matches = [
                 candidate for candidate in matches if candidate[1] is not value and candidate[0]["type"] in NAMED
-            ] or matches
+            ]
+            matches = wrapped_matches or matches
             key_sets = [
                 _accepted_keys(branch, value) if content is value else set(value) for branch, content, _ in matches
             ]
@@ -250,7 +255,7 @@ def _missing_value(field: dict[str, Any]) -> Any:
             return _convert_default(schema, field["default"])
         except Mismatch:
             problem = "its default in the schema is not of its type"
-    if any(branch["type"] == "null" for branch in (schema if isinstance(schema, list) else ())):
+    if isinstance(schema, list) and any(branch["type"] == "null" for branch in schema):
         return "null", None
     raise Mismatch(f"it is missing, and {problem}", field["name"])
 
@@ -358,13 +363,13 @@ def _convert_decimal(schema: Type, value: Any) -> bytes | None:
     """Return the bytes of a `decimal`. If the type is invalid, Avro takes it for plain bytes. Return None then, or
     raise `Mismatch` if the value looks like a number, because `"1990"` is base64 too.
     """
-    precision = schema.get("precision")
+    precision: Any = schema.get("precision")
     scale = schema.get("scale", 0)
     size = schema.get("size", 0)
     max_precision = math.floor(math.log10(2) * (8 * size - 1)) if schema["type"] == "fixed" else math.inf
-    if not (
-        type(precision) is int and type(scale) is int and 0 <= scale <= precision and 0 < precision <= max_precision
-    ):
+    has_precision = type(precision) is int and 0 < precision <= max_precision
+    is_valid = has_precision and type(scale) is int and 0 <= scale <= precision
+    if not is_valid:
         if type(values.unquoted(value)) in (int, Decimal):
             raise Mismatch("the schema's decimal has no valid precision and scale, so consumers read it as plain bytes")
         return None

@@ -48,7 +48,9 @@ class _Reader:
         if isinstance(schema, list):
             return [self.define(branch, namespace) for branch in schema]
         node = dict(schema) if isinstance(schema, dict) else {"type": schema}
-        kind = node["type"] = "record" if node["type"] == "error" else node["type"]
+        if node["type"] == "error":
+            node["type"] = "record"
+        kind = node["type"]
         if not isinstance(kind, str):
             return self.define(kind, namespace)
         if kind in NAMED:

@@ -142,21 +142,24 @@ class RecordEncoder:
         Raises `Unsendable` if the message does not fit its schema, gives an invalid subject name, or has a body that is
         not in Confluent's wire format.
         """
-        value, key = record.value, record.key
-        if value is not None and message.payload is None and (len(value) < 5 or value[0] != 0):
-            raise Unsendable("with schema_registry, a message needs a JSON payload, or a body in the wire format")
-        if value is not None and message.payload is not None:
-            encoded = self._encode(self._value_subjects, message, record.topic, value)
-            if isinstance(encoded, Defer):
-                return encoded
-            value = encoded
+        value = record.value
+        key = record.key
+        if value is not None:
+            if message.payload is not None:
+                encoded = self._encode(self._value_subjects, message, record.topic, value)
+                if isinstance(encoded, Defer):
+                    return encoded
+                value = encoded
+            elif len(value) < 5 or value[0] != 0:
+                raise Unsendable("with schema_registry, a message needs a JSON payload, or a body in the wire format")
         if key is not None and self._key_subjects is not None:
             encoded = self._encode(self._key_subjects, message, record.topic, key)
             if isinstance(encoded, Defer):
                 return encoded
             key = encoded
-        growth = len(value or b"") - len(record.value or b"") + len(key or b"") - len(record.key or b"")
-        return record._replace(value=value, key=key, size=record.size + growth)
+        value_growth = len(value or b"") - len(record.value or b"")
+        key_growth = len(key or b"") - len(record.key or b"")
+        return record._replace(value=value, key=key, size=record.size + value_growth + key_growth)
 
     def check(self, destination: str, deadline: Deadline) -> Iterator[tuple[str | None, SchemaUnavailable | None]]:
         """Fetch the schemas of a destination: a topic's value subject and key subject, or a subject for which messages
@@ -170,12 +173,8 @@ class RecordEncoder:
         ]
         if destination.startswith(WAITING_SUBJECT):
             # The option `version` applies only to values. If this could be a key subject, check the latest version.
-            cache_keys = [
-                (
-                    destination.removeprefix(WAITING_SUBJECT),
-                    None if self._key_subjects else self._value_subjects.version,
-                )
-            ]
+            waiting_version = None if self._key_subjects else self._value_subjects.version
+            cache_keys = [(destination.removeprefix(WAITING_SUBJECT), waiting_version)]
         for subject, version in cache_keys:
             try:
                 if subject is not None:
@@ -258,11 +257,10 @@ class RecordEncoder:
             raise SchemaUnavailable("the schema has data contract rules, which the relay does not run")
         registration = resolved.registered
         cached_schema = self._cache.get((subject, version))
-        codec = (
-            cached_schema.codec
-            if cached_schema is not None and cached_schema.schema_id == registration.schema_id
-            else self._build_codec(resolved)
-        )
+        if cached_schema is not None and cached_schema.schema_id == registration.schema_id:
+            codec = cached_schema.codec
+        else:
+            codec = self._build_codec(resolved)
         return _CachedSchema(codec, registration.schema_id, registration.version, time.monotonic() + REFRESH_S)
 
     def _build_codec(self, resolved: ResolvedSchema) -> Codec:

@@ -51,18 +51,17 @@ class ProtobufCodec:
     def _select(self, name: str) -> None:
         self._class = self._class_of(name)
         fields = self._class.DESCRIPTOR.fields
-        indexes = self._indexes[name]
         self.sole_field: str | None = fields[0].name if len(fields) == 1 else None
+        indexes = self._indexes[name]
         # The wire format has the number of indexes and then each one, but a single zero for the first message.
         numbers = indexes if indexes == (0,) else (len(indexes), *indexes)
         self._prefix = self._header + b"".join(map(values.varint, numbers))
 
     def named(self, name: str) -> ProtobufCodec:
-        matches = (
-            [name]
-            if name in self._indexes
-            else [full_name for full_name in self._indexes if values.is_called(full_name, name)]
-        )
+        if name in self._indexes:
+            matches = [name]
+        else:
+            matches = [full_name for full_name in self._indexes if values.is_called(full_name, name)]
         if len(matches) != 1:
             raise values.no_such_record(name)
         codec = copy.copy(self)
@@ -235,7 +234,8 @@ def _contained_types(descriptor: Any) -> set[str]:
     names = set()
     stack = [descriptor]
     while stack:
-        if (message_type := stack.pop()).full_name not in names:
+        message_type = stack.pop()
+        if message_type.full_name not in names:
             names.add(message_type.full_name)
             stack += [field.message_type for field in message_type.fields if field.message_type is not None]
     return names

@@ -133,8 +133,6 @@ def _restore_maps(file: Any) -> None:
     for _, _, message in _messages(file.message_type, "", ()):
         # The entry types that protoc generated come last, to preserve the indexes of other nested messages.
         message.nested_type.sort(key=lambda nested: nested.options.map_entry)
-        if message.options.no_standard_descriptor_accessor and [field.name for field in message.field] == [
-            "key",
-            "value",
-        ]:
+        is_marked = message.options.no_standard_descriptor_accessor
+        if is_marked and [field.name for field in message.field] == ["key", "value"]:
             message.options.map_entry = True

@@ -79,12 +79,14 @@ class Registry:
         context = _CONTEXT.match(parent.subject or "") or _CONTEXT.match(subject)
         for reference in parent.schema.references or ():
             name = str(reference.subject)
-            key = context[0] + name if context and not _CONTEXT.match(name) else name, int(reference.version or 0)
+            if context and not _CONTEXT.match(name):
+                name = context[0] + name
+            key = (name, int(reference.version or 0))
             if key not in resolved.versions:
                 if len(resolved.versions) >= MAX_REFERENCES:
                     raise SchemaUnavailable(f"the schema has more than {MAX_REFERENCES} references")
                 resolved.versions[key] = self._get(*key, deadline, deleted=True)
-                self._add_references(resolved, key[0], resolved.versions[key], deadline)
+                self._add_references(resolved, name, resolved.versions[key], deadline)
             resolved.references[str(reference.name)] = resolved.versions[key].schema
 
     def _get(self, subject: str, version: int | None, deadline: Deadline, *, deleted: bool = False) -> RegisteredSchema:
@@ -119,9 +121,8 @@ class Registry:
 def _refusal(error: SchemaRegistryError, subject: str, version: int | None) -> SchemaUnavailable:
     status = error.http_status_code
     if error.error_code in {40401, 40402}:
-        return SchemaUnavailable(
-            f"the schema registry has no {f'version {version} of ' * bool(version)}subject {subject}"
-        )
+        wanted = f"version {version} of subject {subject}" if version else f"subject {subject}"
+        return SchemaUnavailable(f"the schema registry has no {wanted}")
     if status in {400, 403, 414, 422}:
         return SchemaUnavailable(f"the schema registry refuses to return subject {subject} (HTTP {status})")
     hints = {401: ": check the credentials in schema_registry.client", 404: ": check schema_registry.url"}

@@ -211,7 +211,10 @@ def varint(number: int) -> bytes:
 
 def twos_complement(number: int, size: int | None = None) -> bytes:
     """Return `number` in big-endian two's complement, in `size` bytes; by default in the fewest bytes that hold it."""
-    return number.to_bytes(size or (number if number >= 0 else ~number).bit_length() // 8 + 1, signed=True)
+    if not size:
+        magnitude = number if number >= 0 else ~number
+        size = magnitude.bit_length() // 8 + 1
+    return number.to_bytes(size, signed=True)
 
 
 def epoch_days(value: Any) -> int:
@@ -243,8 +246,10 @@ def epoch_nanos(value: Any, *, local: bool = False) -> int:
     if match is None:
         raise Mismatch("expected a timestamp in ISO 8601")
     zone = match["zone"]
-    if local != (zone is None):
-        raise Mismatch(f"expected a timestamp {'without' if local else 'with'} a UTC offset")
+    if local and zone is not None:
+        raise Mismatch("expected a timestamp without a UTC offset")
+    if not local and zone is None:
+        raise Mismatch("expected a timestamp with a UTC offset")
     offset = timedelta()
     if zone and zone[0] in "+-":
         try:
