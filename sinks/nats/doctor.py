@@ -114,11 +114,13 @@ async def examine(connection: NatsConnection, pattern: str, backlog: Backlog) ->
 async def _missing_stream_finding(connection: NatsConnection, subject: str) -> Finding:
     """Return the finding for a subject without a stream. If the server has domains, the stream may be in another."""
     what = f'no stream has the subject "{subject}"'
-    with suppress(Refused):
-        if not connection.domain and (domain := (await connection.request("$JS.API.INFO", {})).get("domain")):
-            return NOT_CHECKED.found(
-                f'other JetStream domains: in "{domain}" {what}; set the key domain to that of yours'
-            )
+    if not connection.domain:
+        with suppress(Refused):
+            account = await connection.request("$JS.API.INFO", {})
+            if domain := account.get("domain"):
+                return NOT_CHECKED.found(
+                    f'other JetStream domains: in "{domain}" {what}; set the key domain to that of yours'
+                )
     return MISSING.found(what, "nats stream ls")
 
 
@@ -137,7 +139,7 @@ def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> 
             ["nats", "stream", "edit", config["name"], f"--dupe-window={max(min_window, 120):.0f}s"]
         )
         yield DUPLICATE_WINDOW.found(what, edit_command)
-    limits = {name: config[f"max_{field}"] for name, field in (("messages", "msgs"), ("bytes", "bytes"))}
+    limits = {"messages": config["max_msgs"], "bytes": config["max_bytes"]}
     limits = {name: limit for name, limit in limits.items() if limit > 0}
     if config.get("no_ack") or config.get("sealed"):
         yield REFUSES.found(f"{stream} {'is sealed' if config.get('sealed') else 'has no_ack'}", command)
@@ -150,11 +152,13 @@ def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> 
     if config["discard"] == "old" and limits and not backlog.has_window:
         yield VOLATILE.found(f"{stream} deletes its oldest messages when it is full, consumed or not", command)
     # The next two losses happen even with the discard policy "new", or with a window, which counts the whole stream.
-    if (limit := config.get("max_msgs_per_subject", 0)) > 0 and not config.get("discard_new_per_subject"):
+    limit = config.get("max_msgs_per_subject", 0)
+    if limit > 0 and not config.get("discard_new_per_subject"):
         yield VOLATILE.found(
             f"{stream} keeps only the last {limit:,} of each subject's messages, consumed or not", command
         )
-    if config["retention"] != "limits" and (age := config.get("max_age", 0) / 1e9):
+    age = config.get("max_age", 0) / 1e9 if config["retention"] != "limits" else 0
+    if age:
         yield VOLATILE.found(f"{stream} deletes a message that is not consumed within {about_duration(age)}", command)
     if 0 < config.get("max_msg_size", 0) < largest:
         what = f"{stream} takes {about_size(config['max_msg_size'])}; a waiting message has {about_size(largest)}"
@@ -168,10 +172,17 @@ async def _examine_permissions(connection: NatsConnection, backlog: Backlog) -> 
         user = await connection.request("$SYS.REQ.USER.INFO", {}, time.monotonic() + 2)
     except Refused as error:
         return [NOT_CHECKED.found(f"the permission to publish, which servers from 2.10 on can tell: {error}")]
-    rules = (user.get("data", {}).get("permissions") or {}).get("publish") or {}
+    permissions = user.get("data", {}).get("permissions") or {}
+    rules = permissions.get("publish") or {}
     return [
         DENIED.found(f'the user may not publish to "{subject}"')
         for subject in backlog.destinations
-        if not any(matches(pattern, subject) for pattern in rules.get("allow") or [">"])
-        or any(matches(pattern, subject) for pattern in rules.get("deny") or [])
+        if not _may_publish(rules, subject)
     ]
+
+
+def _may_publish(rules: Mapping[str, Any], subject: str) -> bool:
+    """Return whether a user's publish permissions admit a subject. Without a list `allow`, all subjects are allowed."""
+    if not any(matches(pattern, subject) for pattern in rules.get("allow") or [">"]):
+        return False
+    return not any(matches(pattern, subject) for pattern in rules.get("deny") or [])

@@ -65,7 +65,8 @@ def read_acknowledgement(reply: Msg, subject: str) -> tuple[Outcome, str | None]
 
     Return None if the reply is not from JetStream. Any subscriber of the subject can send a reply.
     """
-    if reply.headers and (status := reply.headers.get("Status")):
+    status = reply.headers.get("Status") if reply.headers else None
+    if status:
         return Defer(NO_STREAM if status == NO_RESPONDERS else f"NATS answered with status {status}", subject), None
     content = read_json(reply)
     error = content.get("error")

@@ -79,7 +79,9 @@ class NatsOptions(BrokerOptions):
             arguments["token"] = location.user
         else:
             arguments |= {"user": location.user, "password": location.password}
-        return arguments | (_read_credentials(self.credentials_file) if self.credentials_file else {})
+        if self.credentials_file:
+            arguments |= _read_credentials(self.credentials_file)
+        return arguments
 
 
 def _read_credentials(path: str) -> dict[str, Any]:

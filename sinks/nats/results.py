@@ -89,7 +89,14 @@ class NatsTracker(Tracker):
             gaps = Gaps(notes.setdefault(name, previous_notes.get(name, {})))
             is_late = name not in previous_notes and consumer["config"]["deliver_policy"] != "all"
             is_idle = delivered["consumer_seq"] == gaps.note.get("deliveries", 0)
-            gap_reason = "" if self._is_first_check else _LATE if is_late else _DELETED if is_idle else ""
+            if self._is_first_check:
+                gap_reason = ""
+            elif is_late:
+                gap_reason = _LATE
+            elif is_idle:
+                gap_reason = _DELETED
+            else:
+                gap_reason = ""
             gaps.move(delivered["stream_seq"] + 1, gap_reason)
             gaps.note["deliveries"] = delivered["consumer_seq"]
             consumer_gaps.append((consumer, gaps))
