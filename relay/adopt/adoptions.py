@@ -76,8 +76,11 @@ class Adoptions:
         self._sinks = settings.sinks
         self._with_trigger: set[str] = set()
         """The adoptions whose tables have sent a notification, and are therefore known to have the wake trigger."""
-        self._movers = {
-            name: Mover(
+        self._movers: dict[str, Mover] = {}
+        for name, adoption in settings.adopt.items():
+            if only and adoption.sink not in only:
+                continue
+            self._movers[name] = Mover(
                 adoption,
                 database(f"adopt {name}", brief=True),
                 CutoverRollout,
@@ -91,9 +94,6 @@ class Adoptions:
                 service=service,
                 count_rows=count_rows,
             )
-            for name, adoption in settings.adopt.items()
-            if not only or adoption.sink in only
-        }
         self._backlogs = {name: BacklogWatch(mover) for name, mover in self._movers.items()}
         self._blocked_count = Interval(BLOCKED_COUNT_INTERVAL_S)
         for name, adoption in settings.adopt.items():
@@ -190,8 +190,10 @@ class Adoptions:
             for mover, outcome in outcomes.items()
             if outcome is Outcome.BLOCKED and mover.adoption.sink not in unserved_sinks
         ]
-        if not (blocked and self._blocked_count.fire()):
-            return not blocked
+        if not blocked:
+            return True
+        if not self._blocked_count.fire():
+            return False
         with closing(self._new_database("drain count", brief=True)) as database:
             return all(_has_no_rows(database, mover) for mover in blocked)
 

@@ -191,14 +191,16 @@ def _mismatch_reason(library: Library, trigger: InstalledTrigger, expected_sourc
     if missing_columns := known_names - _quoted_names(expected_source) - columns - set(library.table):
         return f"it names {', '.join(sorted(missing_columns))}, which was renamed or dropped"
     # A trigger that reserves jobs saves every column.
-    if new_columns := (columns if trigger.reserves_jobs else columns & _quoted_names(expected_source)) - known_names:
+    needed_columns = columns if trigger.reserves_jobs else columns & _quoted_names(expected_source)
+    if new_columns := needed_columns - known_names:
         return f"it does not know the column {', '.join(sorted(new_columns))}"
     # Open sessions cache the trigger's plans, which fail once a column's type has changed. PostgreSQL replans them only
     # if the trigger refers to its table as a regclass constant.
-    is_replanned = "regclass" in names_in(expected_source) and code_tokens(trigger.source) == code_tokens(
-        expected_source
-    )
-    if not is_replanned and (retyped_columns := names_in(trigger.source) & set(trigger.retyped)):
+    expects_regclass = "regclass" in names_in(expected_source)
+    is_replanned = expects_regclass and code_tokens(trigger.source) == code_tokens(expected_source)
+    if is_replanned:
+        return None
+    if retyped_columns := names_in(trigger.source) & set(trigger.retyped):
         return f"the type of {', '.join(sorted(retyped_columns))} has changed"
     return None
 
@@ -210,7 +212,8 @@ def _quoted_names(source: str) -> set[str]:
     """
     tables = [text for text in strings_in(source) if text.startswith('"') and '"."' in text]
     tokens = [token for text in (source, *tables) for token in code_tokens(text)]
-    return {name for token in tokens if token.startswith('"') and (name := name_of(token))}
+    names = (name_of(token) for token in tokens if token.startswith('"'))
+    return {name for name in names if name}
 
 
 def _ddl(database: Database, name: str, adoption: AdoptionSettings) -> str:

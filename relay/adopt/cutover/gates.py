@@ -134,7 +134,8 @@ def _native_gate(counts: list[KindCount], lag: float, skipped: int, *, workers_r
     late_jobs = sum(
         count.due for count in counts if not lag or count.oldest_seconds is None or count.oldest_seconds >= lag
     )
-    jobs = max(late_jobs - skipped, 0) if workers_remain else late_jobs + sum(count.running for count in counts)
+    running_jobs = sum(count.running for count in counts)
+    jobs = max(late_jobs - skipped, 0) if workers_remain else late_jobs + running_jobs
     due = f"due for over {format_duration(lag)}," if lag else "due"
     return Gate("native", not jobs, f"{counted(jobs, 'job')} {due} or running in the jobs table")
 

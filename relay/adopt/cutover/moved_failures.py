@@ -42,7 +42,9 @@ def failures_in_table(adoption: AdoptionSettings, rows: Iterable[dict[str, Any]]
         if not isinstance(content, Content) or content.payload is None:
             continue
         data = parse(content.payload.encode(errors="replace"))
-        if isinstance(data, Parsed) and (error := retried_error(data.value)):
+        if not isinstance(data, Parsed):
+            continue
+        if error := retried_error(data.value):
             yield Failure(content.kind, error, "", id_digest(data.value), has_run=False)
 
 

@@ -140,11 +140,13 @@ class CutoverStatus:
             return f"relay verify {name}, then relay cutover shadow {name} --off"
         if self.state.share < 100:
             return f"relay cutover set {name} {min(share for share in SUGGESTED_SHARES if share > self.state.share)}"
-        return f"relay cutover finish {name}" + (
-            "" if all(gate.holds for gate in self.gates) else ", after the waiting period, when the other gates pass"
-        )
+        if all(gate.holds for gate in self.gates):
+            return f"relay cutover finish {name}"
+        return f"relay cutover finish {name}, after the waiting period, when the other gates pass"
 
     def document(self) -> dict[str, Any]:
+        share_gap = self.share_gap._asdict() if self.share_gap else None
+        ramp = self.ramp.document() if self.ramp else None
         return {
             **self.state._asdict(),
             "native": self.native._asdict(),
@@ -153,10 +155,10 @@ class CutoverStatus:
             "warnings": self.warnings,
             "skipped": [asdict(group) for group in self.skipped],
             "measured_share": self.measured_share,
-            "share_gap": self.share_gap and self.share_gap._asdict(),
+            "share_gap": share_gap,
             "problems": [fault._asdict() for fault in self.problems],
             "new_workers": [concern._asdict() for concern in self.new_workers],
-            "ramp": self.ramp and self.ramp.document(),
+            "ramp": ramp,
             "log": [step._asdict() for step in self.log],
         }
 
@@ -190,16 +192,12 @@ def read_status(
             statement("adopt/cutover/status/read_log"), params
         )
     ]
-    gates = list(check_gates(database, adoption, state, counts, skipped)) if state.finished_at is None else []
     is_running = state.finished_at is None
+    gates = list(check_gates(database, adoption, state, counts, skipped)) if is_running else []
     table_faults = faults.of_table(database, adoption, state.share, has_shadow=state.shadow) if is_running else []
     problems += table_faults
     stop_reasons = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), params)]
-    warnings = [*stop_reasons, *(missing_grants(database, adoption) if state.shadow else [])]
-    warnings += head_start.missing(database, adoption) if state.share and is_running and not table_faults else []
-    if not is_running and (lost_head_start := faults.lost_head_start(database, adoption)):
-        warnings.append(lost_head_start.text())
-    warnings += head_start.delay_warnings(adoption) if is_running else []
+    warnings = [*stop_reasons, *_trigger_warnings(database, adoption, state, table_faults)]
     obstacles = reported_obstacles(database, adoption, skipped)
     warnings += [*(text for _, text in obstacles), *(fault.text() for fault in problems), *kind_warnings]
     native = _sum_counts(counts)
@@ -221,6 +219,22 @@ def read_status(
     return CutoverStatus(state, native, relay_counts, gates, log, warnings, skipped, share, ramp, problems, gap)
 
 
+def _trigger_warnings(
+    database: Database, adoption: AdoptionSettings, state: CutoverState, table_faults: list[Fault]
+) -> list[str]:
+    """Return the warnings about the shadow copies and the head start."""
+    warnings: list[str] = []
+    if state.shadow:
+        warnings += missing_grants(database, adoption)
+    if state.finished_at is None:
+        if state.share and not table_faults:
+            warnings += head_start.missing(database, adoption)
+        warnings += head_start.delay_warnings(adoption)
+    elif lost_head_start := faults.lost_head_start(database, adoption):
+        warnings.append(lost_head_start.text())
+    return warnings
+
+
 def baseline(database: Database, status: CutoverStatus, adoption: AdoptionSettings) -> dict[str, Any]:
     """Return the native table's counts of `inserts` and `waiting` jobs, to be logged just after a change of share.
 
@@ -235,11 +249,9 @@ def baseline(database: Database, status: CutoverStatus, adoption: AdoptionSettin
 
 def count_messages(database: Database, adoption: AdoptionSettings) -> RelayCounts:
     """Count the adoption's waiting, dead and recently delivered messages, without reading the native table."""
-    return RelayCounts(
-        *database.query(statement("adopt/cutover/status/messages"), {"adoption": adoption.name, "sink": adoption.sink})[
-            0
-        ]
-    )
+    params = {"adoption": adoption.name, "sink": adoption.sink}
+    rows = database.query(statement("adopt/cutover/status/messages"), params)
+    return RelayCounts(*rows[0])
 
 
 def log_details(status: CutoverStatus) -> dict[str, Any]:

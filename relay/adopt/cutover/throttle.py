@@ -68,7 +68,8 @@ class Throttle:
                 statement("adopt/cutover/throttle/unreported"), {"relations": self._relations}
             )
         workers_run = time.monotonic() < self._quiet_at if share == 100 else share > 0
-        self.is_alone = share == 100 and not workers_run and (bool(self._relations) or not self._has_workers)
+        is_known = bool(self._relations) or not self._has_workers
+        self.is_alone = share == 100 and is_known and not workers_run
         self._set_rate(self._shared_rate if workers_run else None)
 
     def note_move(self, conn: psycopg.Connection[Any]) -> None:
@@ -112,7 +113,8 @@ class Throttle:
         if changes < self._changes:  # The first read, or the statistics were reset.
             self._worker_changes = min(worker_changes, 0)
         if worker_changes > self._worker_changes:
-            self._worker_changes, self._quiet_at = worker_changes, time.monotonic() + QUIET_S
+            self._worker_changes = worker_changes
+            self._quiet_at = time.monotonic() + QUIET_S
         self._changes = changes
         self._poll.restart()
 

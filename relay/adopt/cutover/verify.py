@@ -74,7 +74,10 @@ class VerifyReport:
         """Return the counts as two lines of text: totals, and problems."""
         count_texts = {name: "not checked" if count is None else f"{count:,}" for name, count in self.counts.items()}
         lines = (", ".join(f"{name}: {count_texts[name]}" for name in names) for names in (TOTALS, PROBLEMS))
-        return "\n".join(lines).replace("_", " ") + f", still reserved: {self.reserved:,}" * bool(self.reserved)
+        text = "\n".join(lines).replace("_", " ")
+        if self.reserved:
+            text += f", still reserved: {self.reserved:,}"
+        return text
 
     def document(self) -> dict[str, Any]:
         window = {"from": self.since.isoformat(), "to": self.until.isoformat()}
@@ -190,9 +193,11 @@ def _compare_with_broker(scratch: sqlite3.Connection, settings: SinkSettings, le
     with closing(settings.sink_class(settings.config)) as sink:
         if isinstance(sink, Readable):
             _read_back(scratch, sink)
+            checked_problems = ["missing", "duplicated", "altered"]
             if settings.ordered:
                 scratch.execute(statement("adopt/cutover/verify/scratch_order"))
-            return "read back", ["missing", "duplicated", "altered", *["out_of_order"] * settings.ordered]
+                checked_problems.append("out_of_order")
+            return "read back", checked_problems
         if isinstance(sink, Counting):
             _insert(scratch, "findings", _push_count_findings(scratch, sink, ledger))
             return "counters", ["missing", "duplicated"]
@@ -213,7 +218,8 @@ def _push_count_findings(scratch: sqlite3.Connection, sink: Counting, ledger: st
         for (outbox_id, message_id, destination, position), pushes in zip(page, counts, strict=True):
             if pushes != 1:
                 detail = f"{destination}, job {position}: the broker counts {pushes} pushes"
-                yield "duplicated" if pushes else "missing", outbox_id, message_id, detail
+                problem = "duplicated" if pushes else "missing"
+                yield problem, outbox_id, message_id, detail
 
 
 def _insert(scratch: sqlite3.Connection, table: str, rows: Iterable[tuple[Any, ...]]) -> None:

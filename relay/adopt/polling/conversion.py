@@ -84,9 +84,12 @@ def plan_move(
     if isinstance(content, SkippedJob):
         if not mode.is_outbox:
             return content._replace(key=job.key)
-        job, content = job._replace(run_at=None), _refused_content(adoption, job, content.reason)
-    elif limits and not mode.is_outbox and (reason := limits.refusal(content, message_headers(adoption, job, content))):
-        return skip(job, reason)
+        content = _refused_content(adoption, job, content.reason)
+        job = job._replace(run_at=None)
+    elif limits and not mode.is_outbox:
+        reason = limits.refusal(content, message_headers(adoption, job, content))
+        if reason:
+            return skip(job, reason)
     return Move(job, content, ids.hex_of(job, metadata), metadata.created_at)
 
 

@@ -283,7 +283,8 @@ class Mover:
         """Wait until the next round is due. Return True if the process is stopping."""
         # Another poll right after a small batch would find nothing, and delay the sink's worker.
         has_caught_up = not result.pause_s and self.sleep.must_poll and not self.poller.size.was_full
-        if has_caught_up or (result.outcome in (Outcome.IDLE, Outcome.BLOCKED) and not result.problem):
+        is_waiting = result.outcome in (Outcome.IDLE, Outcome.BLOCKED) and not result.problem
+        if has_caught_up or is_waiting:
             return self.sleep.until_rows(result.pause_s, self._pauses.idle_poll_s)
         return self.sleep.wait(result.pause_s)
 

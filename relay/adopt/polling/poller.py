@@ -106,7 +106,8 @@ class Poller:
 
         If a search has already failed, also shrink the batches to one job, and return the problem.
         """
-        has_searched, self._rehearse = self._rehearse, True
+        has_searched = self._rehearse
+        self._rehearse = True
         if not has_searched:
             return None
         self.size.shrink()

@@ -59,10 +59,9 @@ class Reporter:
 
     def log_not_started(self) -> None:
         if not self._has_logged_not_started:
-            self._has_logged_not_started, name = True, self._adoption.name
-            log.warning(
-                "rows wait", code="cutover_not_started", adoption=name, reason=not_started_notice(self._adoption)
-            )
+            self._has_logged_not_started = True
+            reason = not_started_notice(self._adoption)
+            log.warning("rows wait", code="cutover_not_started", adoption=self._adoption.name, reason=reason)
 
     def log_problem(self, problem: str | None) -> None:
         if problem is None and self._problem is not None:

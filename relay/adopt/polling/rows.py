@@ -44,7 +44,7 @@ class RowMetadata(NamedTuple):
     @property
     def reason(self) -> str | None:
         """The reason why `stay_if` keeps the job in its table; None if the job may move."""
-        return self.stays_by and f"its column {self.stays_by} has a value (stay_if)"
+        return f"its column {self.stays_by} has a value (stay_if)" if self.stays_by else None
 
 
 UNREAD: Final = RowMetadata("", None)
@@ -101,7 +101,8 @@ def metadata_of(
     adoption: AdoptionSettings, times: str, stays_by: str | None, message_id: str | None, created_at: str | None
 ) -> RowMetadata:
     """Build `RowMetadata` from a statement's values, in which `stays_by` is a position in `stay_if`."""
-    return RowMetadata(times, stays_by and adoption.stay_if[int(stays_by) - 1], message_id, created_at)
+    column = adoption.stay_if[int(stays_by) - 1] if stays_by else None
+    return RowMetadata(times, column, message_id, created_at)
 
 
 class MessageIds:
@@ -116,10 +117,8 @@ class MessageIds:
     """
 
     def __init__(self, database: str, library: Library) -> None:
-        self._explicit_prefix, self._derived_prefix = (
-            hashlib.sha1(NAMESPACE.bytes + json.dumps(start).removesuffix("]").encode(), usedforsecurity=False)
-            for start in ([database, *library.table], [database, library.name, *library.table])
-        )
+        self._explicit_prefix = _prefix_hasher([database, *library.table])
+        self._derived_prefix = _prefix_hasher([database, library.name, *library.table])
 
     def hex_of(self, job: Job, metadata: RowMetadata) -> str:
         """Return the job's message id as 32 hexadecimal digits."""
@@ -127,7 +126,8 @@ class MessageIds:
             try:
                 return UUID(metadata.message_id).hex
             except ValueError:
-                hasher, suffix = self._explicit_prefix.copy(), f", {_as_json(metadata.message_id)}]"
+                hasher = self._explicit_prefix.copy()
+                suffix = f", {_as_json(metadata.message_id)}]"
         else:
             body_digest = hashlib.blake2b(job.body, digest_size=16).hexdigest()
             hasher = self._derived_prefix.copy()
@@ -135,6 +135,11 @@ class MessageIds:
         hasher.update(suffix.encode())
         digits = hasher.hexdigest()
         return f"{digits[:12]}5{digits[13:16]}{_WITH_VARIANT[digits[16]]}{digits[17:32]}"
+
+
+def _prefix_hasher(first_values: list[str]) -> hashlib._Hash:
+    """Return a SHA-1 hasher that has read the namespace, and an unclosed JSON array of these values."""
+    return hashlib.sha1(NAMESPACE.bytes + json.dumps(first_values).removesuffix("]").encode(), usedforsecurity=False)
 
 
 class Column(NamedTuple):

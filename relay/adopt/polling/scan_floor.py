@@ -52,7 +52,8 @@ class ScanFloor:
         self._horizon: str | None = None
         self._commits = CommitHorizon[str | None](None)
         self._is_cheap = True
-        self._raise_timer, self._full_scan = Interval(RAISE_INTERVAL_S), Interval(LONGEST_PAUSE_S)
+        self._raise_timer = Interval(RAISE_INTERVAL_S)
+        self._full_scan = Interval(LONGEST_PAUSE_S)
 
     def current(self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool) -> str | None:
         """Return the floor as text, or None to scan the whole table. Call this before a batch, in its transaction.
@@ -63,7 +64,9 @@ class ScanFloor:
             is_busy: rows have moved lately. An idle table whose scans are cheap is not measured again.
         """
         table = Table.of(self._adoption.adapter)
-        if generation is None or self._has_nulls or table.failing is not None or (column := table.floor_column) is None:
+        may_have_floor = generation is not None and not self._has_nulls and table.failing is None
+        column = table.floor_column if may_have_floor else None
+        if column is None:
             self._valid_for = None
             return None
         if (column, generation) != self._valid_for:

@@ -111,7 +111,8 @@ def list_skipped(
         for row in cursor.execute(library.statement("skipped"), {**library.values(), **adoption.filters}):
             count(row["kind"], row["reason"], row["jobs"], str(row["example"]), 0)
     for row, reason in skipped_rows(conn, adoption, sink, pages):
-        count(row["kind"], reason, 1, row["id"], row["run_at"] is None)
+        due = 1 if row["run_at"] is None else 0
+        count(row["kind"], reason, 1, row["id"], due)
     return sorted(groups.values(), key=lambda group: -group.jobs)
 
 
@@ -145,11 +146,9 @@ def _skip_reason(
     if not isinstance(job, Job):
         return job.reason
     content = content_of(adoption, job)
-    return (
-        content.reason
-        if isinstance(content, SkippedJob)
-        else limits.refusal(content, message_headers(adoption, job, content))
-    )
+    if isinstance(content, SkippedJob):
+        return content.reason
+    return limits.refusal(content, message_headers(adoption, job, content))
 
 
 class SkipList:

@@ -165,7 +165,8 @@ class Transfer:
             refused = self._unfinishable(conn, [move.job for move in moves])
             skipped = skipped + refused
             moves = _without(moves, refused)
-        if sum(size for move in moves if (size := len(move.job.body)) > COMPRESSED_FROM_BYTES) > LZ4_FROM_BYTES:
+        compressed_bytes = sum(size for move in moves if (size := len(move.job.body)) > COMPRESSED_FROM_BYTES)
+        if compressed_bytes > LZ4_FROM_BYTES:
             conn.execute(statement("adopt/polling/transfer/prefer_lz4"))
         if moves:
             refused = self._write_and_finish(conn, moves, mode)
@@ -207,10 +208,12 @@ class Transfer:
 
         final_clause = SQL(statement("adopt/polling/transfer/unrouted"))
         written = bisect_batch(moves, insert, is_job_error)
-        return [skip(move.job, "no route matches its kind") for part in written.results for move in part] + [
+        unrouted_jobs = [skip(move.job, "no route matches its kind") for part in written.results for move in part]
+        refused_jobs = [
             skip(move.job, f"the database refuses its message: {error_summary(error)}")
             for move, error in written.refused
         ]
+        return unrouted_jobs + refused_jobs
 
     def floor(self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool) -> str | None:
         """Return the lower bound for the next scan, or None. `ScanFloor.current` describes the arguments."""
@@ -273,7 +276,7 @@ class Transfer:
     ) -> psycopg.Cursor[Any]:
         """Insert the messages with a statement whose last part is `final_clause`."""
         adoption = self.adoption
-        adapter = self.adoption.adapter
+        adapter = adoption.adapter
         # One JSON text is several times as quick to build as an array for each column.
         rows = [
             (
@@ -283,13 +286,15 @@ class Transfer:
             for job, content, hex_id, created_at in moves
         ]  # fmt: skip
         bodies = [move.content.body for move in moves]
+        has_bodies = bodies.count(None) < len(bodies)
         saves_rows = mode.may_return and not mode.shadow
+        saved_ids = [move.job.id for move in moves] if saves_rows else []
         params = {
             "sink": adoption.sink,
             "rows": json.dumps(rows, ensure_ascii=False, check_circular=False),
             "payload": [move.content.payload for move in moves],
-            "body": None if bodies.count(None) == len(bodies) else bodies,
-            "ids": [move.job.id for move in moves] if saves_rows else [],
+            "body": bodies if has_bodies else None,
+            "ids": saved_ids,
             "adoption": adoption.name,
             "ledger": mode.may_return,
             "save": saves_rows,

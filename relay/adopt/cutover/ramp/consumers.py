@@ -26,14 +26,16 @@ def overdue_jobs(jobs: Collection[MovedJob], progress: Progress, now: float) -> 
     progress.settling = sum(job.result.is_settling and job.step == len(progress.tallies) - 1 for job in awaited_jobs)
     awaited_jobs = [job for job in awaited_jobs if not job.result.is_settling]
     oldest_job = min(awaited_jobs, key=lambda job: job.at, default=None)
-    finding = f"jobs without a result: {len(awaited_jobs):,}" + (
-        f" (limit {plan.max_depth:,})" if plan.max_depth else ""
-    )
     is_late = oldest_job is not None and now - oldest_job.at > plan.max_age
+    is_within_depth = not plan.max_depth or len(awaited_jobs) <= plan.max_depth
+    finding = f"jobs without a result: {len(awaited_jobs):,}"
+    if plan.max_depth:
+        finding += f" (limit {plan.max_depth:,})"
     if oldest_job:
         finding += f"; the oldest for {plan.age_text(now - oldest_job.at)}: {oldest_job.result.detail}"
-    finding += f". For slow jobs, raise --max-age. {WAIVER}" * is_late
-    return Check.of("consumers", not is_late and len(awaited_jobs) <= (plan.max_depth or len(awaited_jobs)), finding)
+    if is_late:
+        finding += f". For slow jobs, raise --max-age. {WAIVER}"
+    return Check.of("consumers", is_within_depth and not is_late, finding)
 
 
 def failed_jobs(jobs: Collection[MovedJob], progress: Progress) -> Check:
@@ -90,7 +92,8 @@ class Queues:
         # If the broker reports no message ages, only an empty or shrinking queue shows that its consumers work.
         elif not depth or progress.depth is None or depth < progress.depth:
             progress.caught_up_at = now
-        progress.depth, age = depth, now - max(progress.caught_up_at, progress.problems_count_from)
+        progress.depth = depth
+        age = now - max(progress.caught_up_at, progress.problems_count_from)
         age_label = "the oldest has waited for" if self._load_request.age else "their number has not fallen for"
         finding = (
             f"messages in the broker: {depth:,} (limit {self._max_depth:,}); {age_label} {self._plan.age_text(age)}"

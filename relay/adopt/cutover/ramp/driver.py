@@ -96,19 +96,22 @@ class Driver:
         while True:
             time.sleep(self._plan.interval)
             try:
-                if not (ramp := self.round()).is_active:
+                ramp = self.round()
+                if not ramp.is_active:
                     return ramp
             except DatabaseUnavailable as error:
                 log.warning("the ramp waits", code="database_unavailable", adoption=self._name, reason=str(error))
 
     def round(self) -> Ramp:
         """Run the health checks, then wait, advance or step back. Return the updated ramp. Raises as `follow` does."""
-        if not (ramp := self._read_ramp()).is_active:
+        ramp = self._read_ramp()
+        if not ramp.is_active:
             return ramp
         progress = self._run_checks(ramp.progress)
         unknown_s = progress.checked_at - (progress.unknown_since or progress.checked_at)
-        reason = progress.findings("fails", *["unknown"] * (unknown_s > self._plan.max_age))
-        if reason := reason or _recheck_timeout(progress):
+        failing_results = ("fails", "unknown") if unknown_s > self._plan.max_age else ("fails",)
+        reason = progress.findings(*failing_results) or _recheck_timeout(progress)
+        if reason:
             self._change_share(ramp.line, _step_back(progress, reason))
         elif not _is_proven(progress):
             self._save_progress(ramp, progress)
@@ -135,7 +138,10 @@ class Driver:
         (progress.recheck or progress).checks = self._health.check(progress, now)
         progress.checked_at = now
         self._check_s = time.monotonic() - started_at
-        progress.unknown_since = (progress.unknown_since or now) if progress.findings("unknown") else None
+        if not progress.findings("unknown"):
+            progress.unknown_since = None
+        elif not progress.unknown_since:
+            progress.unknown_since = now
         if was_watched and not (previous.unknown_since or progress.unknown_since):
             progress.healthy_seconds += now - previous.checked_at
         seconds = min(progress.current.seconds, self._plan.max_age) if progress.recheck else progress.current.seconds
@@ -164,19 +170,16 @@ class Driver:
         """
         has_failed = progress.state == "stepped_back"
         share = progress.share
-        reason = (progress.recheck and progress.recheck.reason) or progress.reason
+        recheck_reason = progress.recheck.reason if progress.recheck else None
+        reason = recheck_reason or progress.reason
         step = {"running": "ramp", "done": "ramp done", "stepped_back": "step back"}[progress.state]
-        audit_params = {
-            "name": self._name,
-            "from": progress.tallies[-2 if has_failed and share else -1].share,
-            "share": share,
-        }
-        with (
-            audit.acting("relay cutover ramp", audit_params, f"stepped back: {reason}")
-            if has_failed
-            else nullcontext(),
-            steps.running(self._database, self._name) as (conn, state),
-        ):
+        # A step back to a share above 0 has already added the tally of its recheck.
+        previous_tally = progress.tallies[-2] if has_failed and share else progress.tallies[-1]
+        audit_params = {"name": self._name, "from": previous_tally.share, "share": share}
+        auditing = (
+            audit.acting("relay cutover ramp", audit_params, f"stepped back: {reason}") if has_failed else nullcontext()
+        )
+        with auditing, steps.running(self._database, self._name) as (conn, state):
             if self._last_change_id() != last_change_id:
                 return False
             log_id = steps.write_share(conn, self._name, state, share, step, {"ramp": progress.model_dump()})
@@ -243,11 +246,9 @@ def _step_back(progress: Progress, reason: str) -> Progress:
         return progress.model_copy(update={"good_share": 0, "recheck": failed_recheck})
     share = progress.good_share if progress.good_share < progress.current.share else 0
     new_progress = progress.model_copy(update={"state": "stepped_back", "reason": reason, "good_share": share})
-    return (
-        _reset_step_progress(new_progress.model_copy(update={"recheck": Recheck(share=share)}))
-        if share
-        else new_progress
-    )
+    if not share:
+        return new_progress
+    return _reset_step_progress(new_progress.model_copy(update={"recheck": Recheck(share=share)}))
 
 
 def _reset_step_progress(progress: Progress) -> Progress:

@@ -98,28 +98,28 @@ class Health:
         names = self._adoption.name, self._sink.name
         local_jobs = unfinished_jobs(self._database, *names, now, step_starts) if self._is_local else []
         due_count, oldest_due_at, error = self._backlog(local_jobs, now)
-        progress.sent_upto, age = oldest_due_at, now - max(oldest_due_at, progress.problems_count_from)
+        progress.sent_upto = oldest_due_at
+        age = now - max(oldest_due_at, progress.problems_count_from)
         backlog = f"the oldest due message has waited in the outbox for {self._plan.age_text(age)}"
+        if error:
+            backlog += f": {error}"
         jobs = self._jobs_of(progress)
         if self._is_local:
             jobs.read(None, now, oldest_due_at, step_starts)
-            jobs.finished, consumers = jobs.delivered, _result_checks(local_jobs, progress, now)
+            jobs.finished = jobs.delivered
+            consumers = _result_checks(local_jobs, progress, now)
         else:
             consumers = self._consumer_checks(jobs, progress, now)
         dead_by_step = Counter(dict(self._query("dead", steps=step_starts)))
-        _update_tallies(
-            progress,
-            jobs,
-            dead_by_step + Counter(job.step for job in local_jobs if job.result.state == "failed"),
-            due_count,
-        )
+        failed_by_step = Counter(job.step for job in local_jobs if job.result.state == "failed")
+        _update_tallies(progress, jobs, dead_by_step + failed_by_step, due_count)
         gates = {gate.name: Check.of(*gate) for gate in sink_gates(self._database, self._adoption)}
         if progress.recheck and not dead_by_step[len(progress.tallies) - 1]:
             del gates["dead"]
         checks = [
             *gates.values(),
             self._check_relays(jobs, progress, now),
-            Check.of("backlog", age <= self._plan.max_age, backlog + (f": {error}" if error else "")),
+            Check.of("backlog", age <= self._plan.max_age, backlog),
             *(self._run_check(name, check) for name, check in consumers.items()),
             self._run_check("verified", lambda: self._check_verified(progress, now)),
         ]
@@ -139,9 +139,9 @@ class Health:
             return next(iter(self._query("oldest", now=now)), (0, now, None))
         # Failed jobs are left to the check `failures`, which may tolerate some of them.
         waiting_jobs = [job for job in local_jobs if job.result.state == "unknown"]
-        return (
-            (len(waiting_jobs), waiting_jobs[0].at, waiting_jobs[0].result.detail) if waiting_jobs else (0, now, None)
-        )
+        if not waiting_jobs:
+            return 0, now, None
+        return len(waiting_jobs), waiting_jobs[0].at, waiting_jobs[0].result.detail
 
     def _jobs_of(self, progress: Progress) -> MovedJobs:
         if progress.started_at not in self._jobs:
@@ -168,7 +168,8 @@ class Health:
         except Exception as error:  # noqa: BLE001 - a sink may raise anything
             self.close()
             finding = describe_error(error)
-            finding += "" if "--without" in finding else f". {WAIVER}"
+            if "--without" not in finding:
+                finding += f". {WAIVER}"
             unknown_check = Check(name="consumers", result="unknown", found=finding)
             return {"consumers": lambda: unknown_check}
         if tracker is None:
@@ -217,7 +218,8 @@ class Health:
         )
         unchecked = ", ".join(problem for problem in PROBLEMS if report.counts[problem] is None)
         finding = f"{problems}; see: relay verify {name}" if problems else f"clean, by {report.method}"
-        finding += f"; this sink cannot show: {unchecked}" if unchecked and not problems else ""
+        if unchecked and not problems:
+            finding += f"; this sink cannot show: {unchecked}"
         return Check.of("verified", not problems, finding)
 
 
@@ -243,6 +245,9 @@ def _update_tallies(progress: Progress, jobs: MovedJobs, undelivered: Counter[in
     last_step = len(progress.tallies) - 1
     for step, tally in enumerate(progress.tallies):
         if tally.since >= jobs.since:
-            tally.moved = jobs.delivered[step] + undelivered[step] + waiting * (step == last_step)
-            tally.finished, tally.failed = jobs.finished[step], failed_by_step[step]
+            tally.moved = jobs.delivered[step] + undelivered[step]
+            if step == last_step:
+                tally.moved += waiting
+            tally.finished = jobs.finished[step]
+            tally.failed = failed_by_step[step]
     progress.jobs = jobs.delivered[last_step]

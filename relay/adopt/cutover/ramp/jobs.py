@@ -110,7 +110,8 @@ class MovedJobs:
         """Update the results of the unfinished jobs."""
         for destination, jobs, sent_jobs in by_destination(self.unfinished.values(), now):
             for job, result in zip(jobs, tracker.results(destination, sent_jobs), strict=True):
-                job.result, job.has_left_broker = result, result.state == "finished"
+                job.result = result
+                job.has_left_broker = result.state == "finished"
         # Read the stored failures after asking the broker. A consumer stores a failure before it acknowledges the job,
         # so in this order a failed job cannot look finished.
         failures = self._stored_failures() if self.unfinished else {}

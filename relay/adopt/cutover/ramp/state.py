@@ -187,10 +187,11 @@ class Ramp(NamedTuple):
     def summary(self) -> str:
         """Return the state as a sentence."""
         progress = self.progress
-        step = self.progress.current
+        step = progress.current
+        recheck = progress.recheck
         if self.state == "done":
             return f"the ramp has reached {step.share} %"
-        if self.state == "stepped_back" and (recheck := progress.recheck):
+        if self.state == "stepped_back" and recheck:
             recheck_text = {
                 "running": "It is now checking that percentage",
                 "passed": "That percentage has passed the checks",
@@ -204,11 +205,14 @@ class Ramp(NamedTuple):
             return f"the ramp rolled back from {step.share} % to {progress.good_share} %, because of {progress.reason}"
         if self.state == "overridden":
             return f"an operator took over from the ramp, whose last step was {step.share} %"
-        return (
+        text = (
             f"the ramp is at {step.share} %, step {progress.step + 1} of {len(progress.plan.steps)}: healthy for "
             f"{int(progress.healthy_seconds):,} s of {format_duration(step.seconds)}, "
             f"with {progress.proven_jobs:,} jobs of at least {progress.plan.min_jobs:,}"
-        ) + ("; its command no longer runs" if self.state == "unattended" else "")
+        )
+        if self.state == "unattended":
+            text += "; its command no longer runs"
+        return text
 
     def document(self) -> dict[str, Any]:
         fields = {"plan", "step", "good_share", "healthy_seconds", "jobs", "checks", "reason", "recheck"}
