@@ -48,18 +48,18 @@ def _rabbitmq_address(exchange: str, routing_key: str, declared_queues: list[Any
         return routing_key, {}
     # With quorum queues, Celery delays a task in a chain of delay queues. Here the outbox provides the delay, so the
     # task goes straight to the exchange at the end of that chain.
-    exchange = "celery_delayed_delivery" if exchange == "celery_delayed_27" else exchange
-    return declared_queues[0].name if declared_queues else routing_key, {
-        "exchange": exchange,
-        "routing_key": routing_key,
-    }
+    if exchange == "celery_delayed_27":
+        exchange = "celery_delayed_delivery"
+    queue = declared_queues[0].name if declared_queues else routing_key
+    return queue, {"exchange": exchange, "routing_key": routing_key}
 
 
 def _redis_fields(connection: Any, priority: Any) -> dict[str, Any]:
     options = connection.transport_options
     fields = {"prefix": options.get("global_keyprefix") or ""}
     steps = options.get("priority_steps") or (0, 3, 6, 9)
-    if step := steps[bisect(steps, max(0, min(int(priority or 0), 9))) - 1]:
+    clamped_priority = max(0, min(int(priority or 0), 9))
+    if step := steps[bisect(steps, clamped_priority) - 1]:
         fields["list_suffix"] = options.get("sep", "\x06\x16") + str(step)
     return fields
 
@@ -88,8 +88,9 @@ def _broadcast_address(connection: Any, exchange: str, routing_key: str) -> Addr
     fields = {"broadcast": True}
     if kombu.VERSION < (5, 4) and "master_name" in getattr(transport.Channel, "from_transport_options", ()):
         fields["literal_db"] = True  # On Sentinel, those versions do not fill in the database's number.
-    patterns = routing_key and options.get("fanout_patterns", True)
-    return f"{exchange}/{routing_key}" if patterns else exchange, fields
+    if routing_key and options.get("fanout_patterns", True):
+        return f"{exchange}/{routing_key}", fields
+    return exchange, fields
 
 
 def _bound_queues(queues: list[Any], exchange: str, routing_key: str) -> list[str] | None:

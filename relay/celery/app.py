@@ -86,14 +86,18 @@ class Celery(celery.Celery):
                 # call with the same key.
                 fields = {field: value for field, value in fields.items() if field not in _DEDUPLICATION}
             fields = {field: _resolve_option(option, args or (), kwargs or {}) for field, option in fields.items()}
+            standalone = is_continuation or self._follows_running_task(options)
+            in_canvas = bool(options.get("group_id") or options.get("chain"))
+            from_worker = self._is_worker or self.current_worker_task is not None
+            on_end = None if is_continuation else locks.release_if_dropped(options.get("task_type"), args, kwargs)
             options["producer"] = OutboxProducer(
                 self,
                 producer,
                 fields,
-                standalone=is_continuation or self._follows_running_task(options),
-                in_canvas=bool(options.get("group_id") or options.get("chain")),
-                from_worker=self._is_worker or self.current_worker_task is not None,
-                on_end=None if is_continuation else locks.release_if_dropped(options.get("task_type"), args, kwargs),
+                standalone=standalone,
+                in_canvas=in_canvas,
+                from_worker=from_worker,
+                on_end=on_end,
             )
             self._has_written = True
             backends.adapt(self.backend)
@@ -153,12 +157,14 @@ class Celery(celery.Celery):
 
     def _setting_problems(self) -> list[str]:
         conf = self.conf
-        problems = []
         uses_outbox = self.outbox_options(None) is not None
         if conf.task_always_eager:
             return []
-        if uses_outbox and (problem := self._serializer_problem(conf.task_serializer)):
-            return [f"task_serializer: {problem}"]
+        if uses_outbox:
+            problem = self._serializer_problem(conf.task_serializer)
+            if problem:
+                return [f"task_serializer: {problem}"]
+        problems = []
         for name, task in self._tasks.items():
             try:
                 if self.outbox_options(task) is None:
@@ -168,7 +174,9 @@ class Celery(celery.Celery):
             uses_outbox = True
             # A task without the option `outbox` may belong to a dependency, so its serializer is not reported. If such
             # a task is ever sent with an unsupported serializer, it bypasses the outbox.
-            if getattr(task, "outbox", None) and (problem := self._serializer_problem(task.serializer)):
+            if not getattr(task, "outbox", None):
+                continue
+            if problem := self._serializer_problem(task.serializer):
                 problems.append(f"task {name}: {problem}")
         if not uses_outbox:
             return problems
@@ -190,8 +198,10 @@ class Celery(celery.Celery):
         super().finalize(auto)
         # Any use of a task finalizes the app automatically, even in a build step with a dummy database. So an automatic
         # call checks only the settings.
-        if (is_first_call or not auto) and (problems := self._setting_problems() if auto else self.outbox_problems()):
-            raise ConfigError(problems)
+        if is_first_call or not auto:
+            problems = self._setting_problems() if auto else self.outbox_problems()
+            if problems:
+                raise ConfigError(problems)
         if not auto:
             locks.warn_of_locks(self)
 
@@ -241,7 +251,8 @@ class Celery(celery.Celery):
 
         That step must not join a transaction that the finished task has left open, because nothing will commit it.
         """
-        if (running_task := self.current_worker_task) is None or running_task.request.is_eager:
+        running_task = self.current_worker_task
+        if running_task is None or running_task.request.is_eager:
             return False
         return backends.ends_chord.get() or options.get("parent_id", "") == running_task.request.id
 

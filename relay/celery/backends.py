@@ -48,7 +48,8 @@ def adapt(backend: Any) -> None:
 
 def watch_chords(sender: Any, **_: Any) -> None:
     """Have the backend of a task that is about to run set `ends_chord`."""
-    if "on_chord_part_return" not in vars(backend := sender.backend):
+    backend = sender.backend
+    if "on_chord_part_return" not in vars(backend):
         backend.on_chord_part_return = partial(_on_chord_part_return, backend.on_chord_part_return)
 
 

@@ -49,9 +49,9 @@ class Background:
         """Wait briefly for the queue to empty, unless the last wait timed out and no work has succeeded since."""
         if os.getpid() == self._pid:
             with self._changed:
-                self._has_timed_out = self._has_timed_out or not self._changed.wait_for(
-                    lambda: not self._queue, _WAIT_TIMEOUT_S
-                )
+                if not self._has_timed_out:
+                    is_empty = self._changed.wait_for(lambda: not self._queue, _WAIT_TIMEOUT_S)
+                    self._has_timed_out = not is_empty
 
     def _serve(self) -> None:
         producer = None
@@ -66,7 +66,8 @@ class Background:
                 producer = None
             with self._changed:
                 self._queue.popleft()
-                self._has_timed_out &= producer is None
+                if producer is not None:
+                    self._has_timed_out = False
                 self._changed.notify_all()
         self._close(producer)
 

@@ -110,7 +110,8 @@ class SqlAlchemyConnection(PrivateConnection):
             self._origin = origin
         _connect_timeout_s.set(_libpq_timeout(timeout_s))
         self.conn = _with_pool(self._engine, self._pool).connect()
-        self._dbapi, self._driver = self.conn.connection.dbapi_connection, self.conn.connection.driver_connection
+        self._dbapi = self.conn.connection.dbapi_connection
+        self._driver = self.conn.connection.driver_connection
         if self.conn.dialect.driver != "asyncpg":
             return int(self._driver.fileno())
         with private_api("asyncpg"):
@@ -150,8 +151,12 @@ class SqlAlchemyConnection(PrivateConnection):
         if transaction := self.conn.get_transaction():
             getattr(transaction, action)()
         # SQLAlchemy leaves the transaction open in autocommit mode, and if a listener has prevented the commit.
-        if not (self.conn.invalidated or _is_idle(self._driver)):
-            _run(self._dbapi, action) if self._dbapi.autocommit else getattr(self._dbapi, action)()
+        if self.conn.invalidated or _is_idle(self._driver):
+            return
+        if self._dbapi.autocommit:
+            _run(self._dbapi, action)
+        else:
+            getattr(self._dbapi, action)()
 
     def _copy_pool(self, template: Any, *, is_null_pool: bool) -> Any:
         """Return an empty pool with the `connect_args`, the `creator` and the listeners of `template`."""
@@ -184,7 +189,8 @@ def add_connect_timeout(dialect: Any) -> None:
 def _connect(connect: Any, driver: str, /, *args: Any, **params: Any) -> Any:
     if (seconds := _connect_timeout_s.get()) is not None:
         _opened_by_sqlalchemy.set(True)
-        params["timeout" if driver == "asyncpg" else "connect_timeout"] = seconds
+        timeout_param = "timeout" if driver == "asyncpg" else "connect_timeout"
+        params[timeout_param] = seconds
     return connect(*args, **params)
 
 
@@ -202,7 +208,9 @@ def _with_pool(engine: Any, pool: Any) -> Any:
 
 
 def _is_idle(driver: Any) -> bool:
-    return bool(driver.info.transaction_status == _IDLE if hasattr(driver, "info") else not driver.is_in_transaction())
+    if hasattr(driver, "info"):
+        return bool(driver.info.transaction_status == _IDLE)
+    return not driver.is_in_transaction()
 
 
 def _run(dbapi: Any, name: str) -> None:

@@ -47,11 +47,14 @@ class Control(control.Control):
         """Send a command to the workers. Commands that revoke tasks or list scheduled tasks also cover the outbox."""
         if command == "revoke" and arguments and self.app._uses_outbox():
             ids = [str(task_id) for task_id in maybe_list(arguments.get("task_id")) or []]
-            if 0 < len(ids) == self._revoke(ids) and not (arguments.get("terminate") or options.get("reply")):
+            are_all_cancelled = bool(ids) and self._revoke(ids) == len(ids)
+            needs_workers = arguments.get("terminate") or options.get("reply")
+            if are_all_cancelled and not needs_workers:
                 return None
         elif command == "revoke_by_stamped_headers" and arguments:
             stamps = arguments["headers"]
-            stamps = stamps if isinstance(stamps, Mapping) else dict(stamp.split("=", 1) for stamp in stamps)
+            if not isinstance(stamps, Mapping):
+                stamps = dict(stamp.split("=", 1) for stamp in stamps)
             self._revoke([task.headers["id"] for task in _pending_tasks(self.app) if _has_stamp(task, stamps)])
         replies = super().broadcast(command, arguments, *more, **options)
         is_for_all = not (any(more) or options.get("destination") or options.get("pattern"))
@@ -86,7 +89,8 @@ class Control(control.Control):
         # Another application may have a queue of the same name on another broker.
         app.loader.import_default_modules()
         sinks = {task.sink for task in tasks if task.headers["task"] in app.tasks}
-        sinks = {app_sink} if (app_sink := app.conf.get("outbox_sink")) else sinks
+        if app_sink := app.conf.get("outbox_sink"):
+            sinks = {app_sink}
         cancelled = list(self._cancel_standalone([task.headers["id"] for task in tasks if task.sink in sinks]))
         if remaining_count := len({task.headers["id"] for task in tasks}) - len(cancelled):
             text = "a purge has left %d tasks in the outbox: see `relay messages list`"
@@ -113,11 +117,18 @@ class Control(control.Control):
         count = 0
         undecided_ids = []
         for task_id in task_ids:
-            if tasks is None or (cancelled := tasks.cancel(str(message_id_of(task_id)))) is None:
+            if tasks is None:
+                undecided_ids.append(task_id)
+                continue
+            cancelled = tasks.cancel(str(message_id_of(task_id)))
+            if cancelled is None:
                 undecided_ids.append(task_id)
             elif cancelled:
                 count += 1
-                getattr(tasks.conn, "on_commit", lambda mark: mark())(partial(self._mark_revoked, task_id))
+                if hasattr(tasks.conn, "on_commit"):
+                    tasks.conn.on_commit(partial(self._mark_revoked, task_id))
+                else:
+                    self._mark_revoked(task_id)
         for task_id in self._cancel_standalone(undecided_ids):
             count += 1
             self._mark_revoked(task_id)
@@ -183,9 +194,12 @@ def _pending_tasks(app: Any, *, only_scheduled: bool = False) -> Iterator[_Pendi
 
 def _has_stamp(task: _PendingTask, filters: Mapping[str, Any]) -> bool:
     stamps = task.headers.get("stamps") or {}
-    return any(
-        value in (maybe_list(stamps.get(name)) or ()) for name in filters for value in maybe_list(filters[name]) or ()
-    )
+    for name in filters:
+        for value in maybe_list(filters[name]) or ():
+            task_values = maybe_list(stamps.get(name)) or ()
+            if value in task_values:
+                return True
+    return False
 
 
 def _as_scheduled(task: _PendingTask) -> dict[str, Any]:

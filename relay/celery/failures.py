@@ -41,7 +41,10 @@ def unreachable(error: BaseException, *, may_quote_task: bool) -> Unreachable:
     """Return the exception for the caller. Its text omits the original message, which may quote a task."""
     cause = cause_of(error)
     state = sqlstate_of(error)
-    failure = Unreachable(f"{_TEXTS[cause]} ({type(error).__name__}{f', SQLSTATE {state}' if state else ''})")
+    details = type(error).__name__
+    if state:
+        details += f", SQLSTATE {state}"
+    failure = Unreachable(f"{_TEXTS[cause]} ({details})")
     failure.cause = cause
     failure.may_quote_task = may_quote_task
     failure.__cause__ = error
@@ -54,7 +57,8 @@ def cause_of(error: BaseException) -> Cause:
         # asyncpg raises network errors as `OSError`, but so may a hook that fetches a password. The traceback shows
         # which of them failed.
         modules = (str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__))
-        return "unavailable" if isinstance(error, NoAnswer) or any(m.startswith(_DRIVERS) for m in modules) else "error"
+        is_outage = isinstance(error, NoAnswer) or any(module.startswith(_DRIVERS) for module in modules)
+        return "unavailable" if is_outage else "error"
     if not is_database_error(error):
         return "error"
     if state := sqlstate_of(error):

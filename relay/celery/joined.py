@@ -83,9 +83,8 @@ class Tasks:
 
     def _track(self, sends: Sequence[Send], savepoint: int) -> None:
         for send in sends:
-            self._joined.append(
-                _JoinedTask(savepoint, send.message_id, next(iter(names_in([send])), None), send.on_end)
-            )
+            name = next(iter(names_in([send])), None)
+            self._joined.append(_JoinedTask(savepoint, send.message_id, name, send.on_end))
 
     def _end(self, outcome: Outcome, since_savepoint: int = 0) -> None:
         ended_tasks = []
@@ -225,10 +224,12 @@ class DjangoTasks(Tasks):
         commits = name == "commit" and bool(self._joined) and not self._must_roll_back()
         method(*args, **kwargs)
         # A savepoint's name ends in its number: "s140_x3".
-        number = str(next(iter([*args, *kwargs.values()]), 0)).rpartition("x")[2]
+        arguments = [*args, *kwargs.values()]
+        number = str(arguments[0]).rpartition("x")[2] if arguments else "0"
         if number.isdigit():
             self._end("committed" if commits else "dropped", int(number))
-        self._can_write &= bool(self._joined)
+        if not self._joined:
+            self._can_write = False
 
 
 def watch_for_end(conn: Any) -> Callable[[], bool] | None:
@@ -254,7 +255,10 @@ def watch_for_end(conn: Any) -> Callable[[], bool] | None:
 
 def is_in_transaction(conn: Any) -> bool:
     """Return whether one of Django's connections is in a transaction, or begins one with its next statement."""
-    return bool(conn.in_atomic_block or not (conn.autocommit if conn.connection else conn.settings_dict["AUTOCOMMIT"]))
+    if conn.in_atomic_block:
+        return True
+    autocommit = conn.autocommit if conn.connection else conn.settings_dict["AUTOCOMMIT"]
+    return not autocommit
 
 
 def has_failed(driver: Any) -> bool:
@@ -295,7 +299,8 @@ def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:
     """
     from_worker = any(send.from_worker for send in sends)
     rows = rows_in(sends)
-    if not (rows and (from_worker or _seems_read_only(driver))):
+    needs_savepoint = rows and (from_worker or _seems_read_only(driver))
+    if not needs_savepoint:
         insert(conn, rows)
         return True
     _run(conn, "celery/celery/savepoint")
@@ -303,7 +308,8 @@ def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:
     try:
         insert(conn, rows)
     except Exception as error:
-        if not (is_database_error(error) if from_worker else sqlstate_of(error) == _READ_ONLY):
+        may_send_later = is_database_error(error) if from_worker else sqlstate_of(error) == _READ_ONLY
+        if not may_send_later:
             raise
         _run(conn, "celery/celery/rollback_to_savepoint")
         written = False

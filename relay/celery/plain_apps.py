@@ -47,7 +47,9 @@ def problem_of(app: Any) -> str | None:
 
 
 def warn(app: Any) -> None:
-    if not hasattr(app, "_outbox_warned") and (problem := problem_of(app)):
+    if hasattr(app, "_outbox_warned"):
+        return
+    if problem := problem_of(app):
         app._outbox_warned = True
         log.warning("%s", problem, extra={"code": "outbox_bypassed"})
 

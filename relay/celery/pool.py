@@ -130,10 +130,8 @@ class _ThreadConnection:
 
     def _duplicate_socket(self, descriptor: int | None) -> None:
         """Keep a copy of the connection's socket for `interrupt`."""
-        old_socket, self._socket = (
-            self._socket,
-            None if descriptor is None else socket.socket(fileno=socket.dup(descriptor)),
-        )
+        old_socket = self._socket
+        self._socket = None if descriptor is None else socket.socket(fileno=socket.dup(descriptor))
         if old_socket is not None:
             old_socket.close()
 
@@ -194,12 +192,15 @@ class Pool:
                 self._retry_at = started_at + timeout_s  # Only this caller probes the database meanwhile.
         job = _Job(database, steps, timeout_s, commit)
         if (error := self._wait_for(job)) is None:
-            self._failure, self._committed_at = "", monotonic()
+            self._committed_at = monotonic()
+            self._failure = ""
             return job.results
         failure = unreachable(error, may_quote_task=job.began_steps)
         if not force and failure.cause == "unavailable":
             now = monotonic()
-            self._failure, self._retry_at = str(failure), now + min(max(1, 10 * (now - started_at)), 30)
+            pause_s = min(max(1, 10 * (now - started_at)), 30)
+            # Another thread must not see the failure without its retry time.
+            self._failure, self._retry_at = str(failure), now + pause_s
         elif not force:
             self._retry_at = started_at
         raise failure

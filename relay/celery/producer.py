@@ -33,7 +33,8 @@ def in_one_write(apply: Callable[..., Any]) -> Callable[..., Any]:
         if is_sending_group() or not hasattr(group.app, "outbox_options") or group.app.conf.task_always_eager:
             return apply(group, *args, **options)
         group_sends: list[tuple[Send, bool]] = []
-        children = parent.request.children if (parent := group.app.current_worker_task) else []
+        parent = group.app.current_worker_task
+        children = parent.request.children if parent else []
         earlier_children = len(children)
         token = _group.set(group_sends)
         try:
@@ -88,7 +89,8 @@ class OutboxProducer:
         if problem and needs_outbox:
             raise InvalidMessage(f"task {rows[0].kind} needs the outbox for its options, but {problem}")
         send = Send(self.on_end, rows, app, transactions.standalone_database(app), to_broker, self.from_worker, problem)
-        if self.in_canvas and (group_sends := _group.get()) is not None:
+        group_sends = _group.get() if self.in_canvas else None
+        if group_sends is not None:
             group_sends.append((send, self.standalone))
         else:
             transactions.write(app, [send], standalone=self.standalone)
@@ -100,7 +102,8 @@ class OutboxProducer:
     def _send_to_broker(self, options: dict[str, Any]) -> None:
         if self._written:
             # The call has returned. The caller's producer may be back in the pool, and Celery no longer retries.
-            self.caller_producer, options["retry"] = None, options.get("retry") or self.from_worker
+            self.caller_producer = None
+            options["retry"] = options.get("retry") or self.from_worker
         with self.app.producer_or_acquire(self.caller_producer) as kombu_producer:
             try:
                 kombu_producer.publish(**options)

@@ -29,7 +29,8 @@ if ARGV[3] ~= '0' then redis.call('SET', KEYS[3], 1, 'EX', ARGV[3]) else redis.c
 
 
 def _record(app: Any, tag: object, bit: int, error: str = "") -> None:
-    if not isinstance(tag, str) or not (match := _TAG.fullmatch(tag)):
+    match = _TAG.fullmatch(tag) if isinstance(tag, str) else None
+    if not match:
         return
     key = f"outbox-relay:pushes:{match[1]}:results"
     index = int(match[2])
@@ -41,7 +42,8 @@ def _record(app: Any, tag: object, bit: int, error: str = "") -> None:
 
 
 def _on_start(task: Any, **_: Any) -> None:
-    if not isinstance(tag := task.request.get(_HEADER), str):
+    tag = task.request.get(_HEADER)
+    if not isinstance(tag, str):
         return
     # Celery acknowledges a task before it runs, so Redis has no other sign that the task is not lost.
     ended = task.request.relay_ended = threading.Event()
@@ -62,8 +64,10 @@ def _on_end(task: Any, state: str | None, retval: Any, **_: Any) -> None:
     # A task that replaces itself ends as ignored.
     if state in (states.SUCCESS, states.IGNORED):
         _record(task.app, tag, _FINISHED)
+        return
     # A retry without an exception only postpones the task, and does not count as a failure.
-    elif (error := getattr(retval, "exc", None) if state == states.RETRY else retval) is not None:
+    error = getattr(retval, "exc", None) if state == states.RETRY else retval
+    if error is not None:
         _record(task.app, tag, _FAILED, type(error).__name__)
 
 
@@ -72,8 +76,12 @@ def _on_unknown(sender: Any, message: Any, **_: Any) -> None:
 
 
 def _on_revoked(sender: Any, request: Any, expired: bool, **_: Any) -> None:
-    # A task that somebody has revoked must not be sent again.
-    _record(sender.app, getattr(request, _HEADER, None), _FAILED if expired else _FINISHED, "expiry" * bool(expired))
+    tag = getattr(request, _HEADER, None)
+    if expired:
+        _record(sender.app, tag, _FAILED, "expiry")
+    else:
+        # A task that somebody has revoked must not be sent again.
+        _record(sender.app, tag, _FINISHED)
 
 
 signals.task_prerun.connect(_on_start)

@@ -84,7 +84,9 @@ def bypass_reason(app: Any, row: NewRow, content_type: str) -> str | None:
     texts = (text or "" for text in (row.payload, row.headers, row.key))
     size = len(row.body or b"") + sum(len(text if text.isascii() else text.encode()) for text in texts)
     # Count the headers twice, because the database adds spaces to them.
-    if size + len(row.headers or "") > (limit := message_bytes_of(app)):
+    stored_size = size + len(row.headers or "")
+    limit = message_bytes_of(app)
+    if stored_size > limit:
         return f"it has {size:,} bytes, and outbox_message_bytes is {limit:,}"
     return None
 
@@ -114,7 +116,8 @@ def rows_of(
     declared_queues = options.get("declare") or []
     if broker == "amqp":
         properties = {name: value for name, value in properties.items() if name in _AMQP_PROPERTIES}
-        properties["priority"], headers = priority, _as_amqp_delivers(headers)
+        properties["priority"] = priority
+        headers = _as_amqp_delivers(headers)
     else:
         properties.setdefault("delivery_info", {})
         properties.setdefault("priority", priority or 0)
@@ -129,8 +132,9 @@ def rows_of(
         celery_header["in_chord"] = True
     if options.get("compression"):
         celery_header["compression"] = get_encoder(options["compression"])[1]
-    if isinstance(wait := fields.get("max_wait"), int | float):  # A signature in a chain cannot carry a timedelta.
-        fields = {**fields, "max_wait": timedelta(seconds=wait)}
+    max_wait = fields.get("max_wait")
+    if isinstance(max_wait, int | float):  # A signature in a chain cannot carry a timedelta.
+        fields = {**fields, "max_wait": timedelta(seconds=max_wait)}
     message_id = message_id_of(headers["id"])
     rows = list[NewRow]()
     for queue, address in addresses(app, connection, declared_queues, exchange, routing_key, priority):

@@ -68,12 +68,15 @@ class bind:
             self._has_ended = watch_for_end(tasks.conn) if type(tasks) is Tasks else None
         else:
             self._has_ended = self._outer._has_ended
-        self.conn, self._token = self._target, _binding.set(self)
+        self._token = _binding.set(self)
+        self.conn = self._target
         return self._target
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        if error_type and isinstance(tasks := tasks_of(self._target), waiting.SessionTasks):
-            tasks.fail()
+        if error_type:
+            tasks = tasks_of(self._target)
+            if isinstance(tasks, waiting.SessionTasks):
+                tasks.fail()
         self.conn = None
         try:
             _binding.reset(self._token)
@@ -127,12 +130,14 @@ def bound() -> Any:
 
 def current(app: Any) -> Any:
     """Return the target of the enclosing `bind` block, or else the application's database."""
-    return database_of(app) if (conn := bound()) is None else conn
+    conn = bound()
+    return database_of(app) if conn is None else conn
 
 
 def standalone_database(app: Any) -> Any:
     """Return the alias, URL or engine for a write outside a transaction."""
-    return conn if is_alias(conn := bound()) else database_of(app)
+    conn = bound()
+    return conn if is_alias(conn) else database_of(app)
 
 
 def write(app: Any, sends: Sequence[Send], *, standalone: bool) -> None:
@@ -141,12 +146,14 @@ def write(app: Any, sends: Sequence[Send], *, standalone: bool) -> None:
     Raises:
         Unreachable: see `send_standalone`.
     """
-    if not standalone and (tasks := in_transaction(app)):
+    if standalone:
+        send_standalone(sends)
+    elif tasks := in_transaction(app):
         if outbox_sends := [send for send in sends if not send.bypass_reason]:
             tasks.add(outbox_sends)
         if broker_sends := [send for send in sends if send.bypass_reason]:
             tasks.send_after_commit(broker_sends)
-    elif standalone or not _write_in_orm_thread(app, sends):
+    elif not _write_in_orm_thread(app, sends):
         send_standalone(sends)
 
 
@@ -163,11 +170,13 @@ def tasks_of(conn: Any) -> Tasks:
     """Return the tasks of anything that `bind` accepts."""
     owner = _unwrap(conn)
     tasks: Tasks = getattr(owner, _ATTRIBUTE, None) or _new_tasks(owner)
-    # The block remembers the commit, because a scoped session may have been replaced since.
-    if (binding := _binding.get()) and binding.conn is conn and binding._has_committed:
-        tasks.committed = True
-    elif binding and binding.conn is conn and binding._has_ended is not None:
-        tasks.committed = binding._has_ended()
+    binding = _binding.get()
+    if binding and binding.conn is conn:
+        # The block remembers the commit, because a scoped session may have been replaced since.
+        if binding._has_committed:
+            tasks.committed = True
+        elif binding._has_ended is not None:
+            tasks.committed = binding._has_ended()
     return tasks
 
 
@@ -187,7 +196,8 @@ def _new_tasks(owner: Any) -> Tasks:
         if tasks_class := _CLASSES.get((library, cls.__name__)):
             if library == "sqlalchemy":
                 _observe_commits()
-            setattr(owner, _ATTRIBUTE, tasks := tasks_class(owner))
+            tasks = tasks_class(owner)
+            setattr(owner, _ATTRIBUTE, tasks)
             return tasks
     return Tasks(owner)
 
@@ -203,12 +213,16 @@ def _observe_commits() -> None:
 def _note_commit(_: object) -> None:
     binding = None if in_pool.get() else _binding.get()
     while binding:
-        binding._has_committed, binding = True, binding._outer
+        binding._has_committed = True
+        binding = binding._outer
 
 
 def _write_in_orm_thread(app: Any, sends: Sequence[Send]) -> bool:
     """Write a coroutine's tasks in the transaction of its Django queries. Return False if no transaction is open."""
-    executor, conn = orm_thread(alias) if is_alias(alias := current(app)) else (None, None)
+    alias = current(app)
+    if not is_alias(alias):
+        return False
+    executor, conn = orm_thread(alias)
     if executor is None or conn is None or not is_in_transaction(conn):
         return False
     future = executor.submit(copy_context().run, partial(write, app, sends, standalone=False))

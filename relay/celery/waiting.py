@@ -93,8 +93,10 @@ class SessionTasks(Tasks):
         session = self.conn
         origin = getattr(session.get_transaction(), "origin", None)
         is_implicit = getattr(origin, "name", None) == "AUTOBEGIN" and not session.in_nested_transaction()
+        if not (self.committed and is_implicit):
+            return False
         # A task must not overtake one that has joined the transaction.
-        if not (self.committed and is_implicit) or self._tasks or self._has_changes():
+        if self._tasks or self._has_changes():
             return False
         return self._is_wrapped or not any(map(_has_written, self._connections))
 
@@ -122,10 +124,12 @@ class SessionTasks(Tasks):
         return {send.message_id for send, _ in self._tasks}
 
     def cancel(self, message_id: str) -> bool | None:
-        return bool(self._take(lambda send, _: send.message_id == message_id)) or None
+        cancelled_sends = self._take(lambda send, _: send.message_id == message_id)
+        return True if cancelled_sends else None
 
     def _take(self, matches: Callable[[Send, Any], bool] = lambda *_: True) -> list[Send]:
-        all_tasks, self._tasks = self._tasks, [task for task in self._tasks if not matches(*task)]
+        all_tasks = self._tasks
+        self._tasks = [task for task in all_tasks if not matches(*task)]
         return [task[0] for task in all_tasks if matches(*task)]
 
     def _begin(self) -> Any:
@@ -190,7 +194,9 @@ class SessionTasks(Tasks):
 
     def _after_transaction_end(self, session: Any, transaction: Any) -> None:
         if transaction.parent is None:
-            changed, self._changed, self._ended = self._changed, False, True
+            changed = self._changed
+            self._changed = False
+            self._ended = True
             self._connections = []
             self._end("dropped")
             self._drop_or_send(dropped=changed)
@@ -241,7 +247,8 @@ class ConnectionTasks(Tasks):
         conn = self.conn
         if not conn.in_transaction() or getattr(conn.connection.dbapi_connection, "autocommit", None) is True:
             return False
-        return not (self.committed and self._only_reads) or bool(self._savepoints) or _has_written(conn)
+        follows_commit = self.committed and self._only_reads and not self._savepoints
+        return not follows_commit or _has_written(conn)
 
     def add(self, sends: Sequence[Send]) -> None:
         if self.conn.dialect.is_async:
@@ -255,11 +262,9 @@ class ConnectionTasks(Tasks):
     def cancel(self, message_id: str) -> bool | None:
         if not self.conn.dialect.is_async:
             return super().cancel(message_id)
-        all_sends, self._unwritten = (
-            self._unwritten,
-            [send for send in self._unwritten if send.message_id != message_id],
-        )
-        return len(all_sends) > len(self._unwritten) or None
+        all_sends = self._unwritten
+        self._unwritten = [send for send in all_sends if send.message_id != message_id]
+        return True if len(self._unwritten) < len(all_sends) else None
 
     def _autobegin(self, autobegin: Callable[[], None]) -> None:
         was_open = self.conn.in_transaction()
