@@ -89,7 +89,12 @@ def database_url(connection: Any) -> str:
         escaped = role.replace("\\", "\\\\").replace(" ", "\\ ")
         parameters["options"] = f"{parameters.get('options', '')} -c role={escaped}".strip()
     user, password, name = (quote(parameters.pop(key, ""), safe="") for key in ("user", "password", "dbname"))
-    login = f"{user}:{password}@" if password else f"{user}@" if user else ""
+    if password:
+        login = f"{user}:{password}@"
+    elif user:
+        login = f"{user}@"
+    else:
+        login = ""
     return f"postgresql://{login}/{name}?{urlencode(parameters, quote_via=quote)}".removesuffix("?")
 
 

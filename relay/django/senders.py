@@ -18,7 +18,8 @@ from relay.errors import InvalidMessage
 
 def celery_app() -> Any:
     """Return the project's Celery app if its class is that of `relay.celery`, or else None."""
-    return app if hasattr(app := _current_app(), "outbox_options") else None
+    app = _current_app()
+    return app if hasattr(app, "outbox_options") else None
 
 
 def _current_app() -> Any:
@@ -27,7 +28,8 @@ def _current_app() -> Any:
 
 def wrong_class() -> str | None:
     """Return the problem of a project whose Celery app has Celery's own class."""
-    return import_module("relay.celery.plain_apps").problem_of(app) if (app := _current_app()) else None
+    app = _current_app()
+    return import_module("relay.celery.plain_apps").problem_of(app) if app else None
 
 
 def watch_celery(**_: Any) -> None:
@@ -43,13 +45,17 @@ def write_problems(alias: str) -> list[str]:
 
 
 def _writes_to(app: Any, alias: str) -> bool:
-    return bool(app and not celery_problems() and (app.conf.get("outbox_database") or DEFAULT_DB_ALIAS) == alias)
+    if not app or celery_problems():
+        return False
+    app_database = app.conf.get("outbox_database") or DEFAULT_DB_ALIAS
+    return bool(app_database == alias)
 
 
 def celery_problems() -> list[str]:
     """Return a sentence for each setting or task of Celery that cannot work with the outbox."""
     try:
-        return list(app.outbox_problems()) if (app := celery_app()) else []
+        app = celery_app()
+        return list(app.outbox_problems()) if app else []
     except Exception as error:  # noqa: BLE001 - a build step may have a placeholder for the broker, and must go on
         return [f"its settings, such as broker_url, raise {type(error).__name__}"]  # The text may quote a password.
 

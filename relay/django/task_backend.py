@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 from uuid import uuid4
 
 from django.apps import apps
@@ -63,9 +63,14 @@ class OutboxBackend(BaseTaskBackend):
             "backend": self.alias,
             "queue_name": task.queue_name,
             "priority": task.priority,
-            "run_after": task.run_after and task.run_after.isoformat(),
+            "run_after": task.run_after.isoformat() if task.run_after else None,
             "enqueued_at": result.enqueued_at.isoformat(),
         }
+        priority: Literal["high", "low"] | None = None
+        if task.priority > 0:
+            priority = "high"
+        elif task.priority < 0:
+            priority = "low"
         publish(
             connections[self.outbox_database],
             task.module_path,
@@ -73,7 +78,7 @@ class OutboxBackend(BaseTaskBackend):
             headers=with_trace(headers_of(task.module_path, result.id, task.queue_name)),
             message_id=result.id,
             run_at=run_after,
-            priority="high" if task.priority > 0 else "low" if task.priority < 0 else None,
+            priority=priority,
             require_transaction=False,
         )
         send_signal("task_enqueued", result)

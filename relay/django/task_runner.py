@@ -82,6 +82,8 @@ def new_result(
 ) -> Any:
     """Return the `TaskResult` of a task that has not started."""
     base = _module(task, "base")
+    # django-tasks 0.11 has this field.
+    extra_fields: dict[str, Any] = {"metadata": {}} if "metadata" in base.TaskResult.__dataclass_fields__ else {}
     return base.TaskResult(
         task=task,
         id=task_id,
@@ -95,7 +97,7 @@ def new_result(
         backend=task.backend,
         errors=[],
         worker_ids=[],
-        **({"metadata": {}} if "metadata" in base.TaskResult.__dataclass_fields__ else {}),  # django-tasks 0.11
+        **extra_fields,
     )
 
 

@@ -78,7 +78,8 @@ class OutboxAssertions:
                 return _is_call(task, message, args, kwargs)
             if call == _arguments(message):
                 return True
-            return (job := _job_of(message)) is not None and _is_call(job, message, args, kwargs)
+            job = _job_of(message)
+            return job is not None and _is_call(job, message, args, kwargs)
 
         self._assert_count(count, description, matches, kind)
 
@@ -133,17 +134,19 @@ def run_task(message: Message) -> None:
         from celery import current_app
 
         current_app.tasks[message.kind].apply(*_arguments(message), task_id=str(message.message_id), throw=True)
-    elif (job := _job_of(message)) is not None and iscoroutine(result := job.handle(message)):
-        # With `async_to_sync`, the job's queries run in this thread, which has the test's transaction.
-        async_to_sync(asyncio.wait_for)(result, None)
+    elif (job := _job_of(message)) is not None:
+        result = job.handle(message)
+        if iscoroutine(result):
+            # With `async_to_sync`, the job's queries run in this thread, which has the test's transaction.
+            async_to_sync(asyncio.wait_for)(result, None)
 
 
 def _kind(task: Any) -> str:
     if isinstance(task, str):
         return task
-    kind: str = (
-        task.kind if isinstance(task, JobFunction) else task.module_path if task_runner.is_task(task) else task.name
-    )
+    if isinstance(task, JobFunction):
+        return task.kind
+    kind: str = task.module_path if task_runner.is_task(task) else task.name
     return kind
 
 
@@ -167,7 +170,8 @@ def _is_call(job: JobFunction[..., Any], message: Message, args: Sequence[Any], 
     except (JobFailure, Reject):
         return args is ANY and kwargs is ANY
     positional_args = () if args is ANY else args
-    expected_args = dict(zip(parameters, positional_args, strict=False), **({} if kwargs is ANY else kwargs))
+    keyword_args = {} if kwargs is ANY else kwargs
+    expected_args = dict(zip(parameters, positional_args, strict=False), **keyword_args)
     if len(positional_args) > len(parameters) or not expected_args.keys() <= actual_args.keys():
         return False
     other_args = actual_args if args is ANY or kwargs is ANY else defaults
