@@ -154,12 +154,12 @@ class JobFunction(JobDefinition, Generic[P, R]):
         caller_headers = options.get("headers")
         is_deduped = options.get("dedupe_key") is not None
         if (converted_args or caller_headers or is_deduped) and isinstance(caller_headers, Mapping | None):
-            headers = {DEDUPE_SCOPE: "kind"} if is_deduped else {}
+            headers: dict[str, Any] = {DEDUPE_SCOPE: "kind"} if is_deduped else {}
             # A running job may forward its headers to a new job, but its `TYPED` header describes the old arguments.
             headers |= {name: value for name, value in (caller_headers or {}).items() if name != TYPED}
-            options["headers"] = headers | (
-                {TYPED: header_of(converted_args, is_typed=bool(self.typed))} if converted_args else {}
-            )
+            if converted_args:
+                headers[TYPED] = header_of(converted_args, is_typed=bool(self.typed))
+            options["headers"] = headers
         if declared_options := self.limits.declared:
             final_headers: object = options.get("headers") or {}  # `enqueue` rejects headers that are not a mapping.
             if isinstance(final_headers, Mapping) and not is_evident(
@@ -269,7 +269,8 @@ def _declared_options(row: NewRow, declared_headers: Mapping[str, Any] | None, q
     headers = {
         name: value for name, value in json.loads(row.headers or "{}").items() if name in (declared_headers or {})
     }
-    headers |= {DEDUPE_SCOPE: "kind"} if row.dedupe_key is not None else {}
+    if row.dedupe_key is not None:
+        headers[DEDUPE_SCOPE] = "kind"
     values = row._asdict() | {"queue": queue, "headers": headers}
     return {name: value for name, value in values.items() if name in OPTIONS and value not in (None, {})}
 

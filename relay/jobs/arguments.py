@@ -29,7 +29,8 @@ def payload_of(job: JobDefinition, arguments: Mapping[str, Any]) -> tuple[dict[s
     for name, value in arguments.items():
         if job.typed or (job.typed is None and not _needs_no_conversion(value)):
             payload[name], is_converted = _encode(job, name, value)
-            converted_args |= {name: value} if is_converted else {}
+            if is_converted:
+                converted_args[name] = value
     return payload, converted_args
 
 

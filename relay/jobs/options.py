@@ -32,9 +32,11 @@ def option_warnings(definition: JobDefinition, options: Mapping[str, Any]) -> It
     parameters = definition.signature.parameters
     for name in ("key", "dedupe_key"):
         value = options.get(name)
-        if value is not None and any(f"{{{parameter}}}" in value for parameter in parameters):
+        if value is None:
+            continue
+        if any(f"{{{parameter}}}" in value for parameter in parameters):
             yield f"{name} is not a template, so all calls share its value: set it per call with .using({name}=…)"
-        elif value is not None and name == "dedupe_key" and parameters and options.get("on_duplicate") is None:
+        elif name == "dedupe_key" and parameters and options.get("on_duplicate") is None:
             yield (
                 "all calls have the same dedupe_key, so a call with other arguments is dropped while one waits: pass "
                 "it with .using(dedupe_key=…)"
@@ -81,9 +83,10 @@ def backoff_of(backoff: object) -> JobBackoff | None:
 
 
 def exceptions_of(reject_on: object) -> tuple[type[BaseException], ...]:
-    classes = (
-        tuple(reject_on) if isinstance(reject_on, Iterable) and not isinstance(reject_on, str | type) else (reject_on,)
-    )
+    if isinstance(reject_on, Iterable) and not isinstance(reject_on, str | type):
+        classes = tuple(reject_on)
+    else:
+        classes = (reject_on,)
     for cls in classes:
         if not (isinstance(cls, type) and issubclass(cls, BaseException)):
             raise UsageError(f"reject_on: expected classes of exceptions, such as (ValueError, KeyError), got {cls!r}")

@@ -92,7 +92,8 @@ class Outbox:
         """
 
         async def deliver(message: Message, _: str) -> None:
-            if iscoroutine(result := handler and handler(message)):
+            result = handler(message) if handler else None
+            if iscoroutine(result):
                 try:
                     _refuse_running_loop("drain")
                     _run_to_end(result, self._conn)
@@ -107,7 +108,10 @@ class Outbox:
         """The form of `drain` for an async test. A coroutine function runs on the test's event loop."""
 
         async def deliver(message: Message, _: str) -> None:
-            if handler is not None and isawaitable(result := await self._in_thread(handler, message)):
+            if handler is None:
+                return
+            result = await self._in_thread(handler, message)
+            if isawaitable(result):
                 await result
 
         return await self._drain(self._aquery, deliver, lambda *_: True, scheduled=scheduled)
@@ -186,16 +190,18 @@ class Outbox:
         delivered: list[Message] = []
         seen_ids: set[int] = set()
         stuck_keys: set[tuple[str, str | None]] = set()
-        while rows := [
-            row for row in await _read_outbox(query) if row.message.id not in seen_ids and (row.is_due or scheduled)
-        ]:
+        while True:
+            new_rows = [row for row in await _read_outbox(query) if row.message.id not in seen_ids]
+            rows = [row for row in new_rows if row.is_due or scheduled]
+            if not rows:
+                return delivered
             for message, sink, _ in rows:
                 seen_ids.add(message.id)
-                if (message.key is not None and (sink, message.key) in stuck_keys) or not should_deliver(message, sink):
+                is_stuck = message.key is not None and (sink, message.key) in stuck_keys
+                if is_stuck or not should_deliver(message, sink):
                     continue
-                if failure := next(
-                    (matches_kind for matches_kind in self._failures if matches_kind(message.kind)), None
-                ):
+                failure = next((matches_kind for matches_kind in self._failures if matches_kind(message.kind)), None)
+                if failure:
                     self._failures.remove(failure)
                     stuck_keys.add((sink, message.key))
                 else:
@@ -203,11 +209,11 @@ class Outbox:
                     delivered.append(message)
                 outcome = "failed" if failure else "delivered"
                 await query(SqlCall(statement(f"testing/testing/{outcome}"), {"id": message.id}, returns_rows=False))
-        return delivered
 
     async def _query(self, call: SqlCall) -> Rows:
         """Run a statement for a plain method, without ever suspending."""
-        if iscoroutine(rows := run(self._conn, [call], require_transaction=False)):
+        rows = run(self._conn, [call], require_transaction=False)
+        if iscoroutine(rows):
             rows.close()
             raise UsageError("this connection is asynchronous: await outbox.apublished(), adrain() or arun_jobs()")
         return cast(list[Rows], rows)[0]
@@ -215,7 +221,8 @@ class Outbox:
     async def _aquery(self, call: SqlCall) -> Rows:
         # Django refuses queries on the event loop. Other libraries stay in this thread, because their sessions may be
         # thread-local.
-        rows = run(self._conn, [call], require_transaction=False, asynchronous=is_django(self._conn) or None)
+        asynchronous = True if is_django(self._conn) else None
+        rows = run(self._conn, [call], require_transaction=False, asynchronous=asynchronous)
         return cast(list[Rows], await rows if iscoroutine(rows) else rows)[0]
 
     async def _in_thread(self, function: Callable[..., Any], *arguments: Any) -> Any:

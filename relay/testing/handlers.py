@@ -126,7 +126,8 @@ async def local_sinks(config: str | os.PathLike[str] | None, host: Host, *, hook
     """Import the local sinks of a configuration. With `hooks`, start them for the length of the block."""
     # The test's connection stands in for the database, whose URL may be a secret that tests lack.
     env = {**os.environ, "RELAY_DATABASE_URL": "postgresql://"}
-    if config is None and (project := sys.modules.get("relay.django.project")):
+    project = sys.modules.get("relay.django.project")
+    if config is None and project:
         config = project.config_file()
     settings = load_settings(None if config is None else Path(config), env, brokers=False)
     options = {name: sink.options for name, sink in settings.sinks.items() if isinstance(sink.options, LocalOptions)}
