@@ -42,7 +42,9 @@ def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
             for key in ("order", "consume"):
                 scratch.resolve((*path, key), needed=False)
             keys = build(scratch, SinkKeys, path, only=("type", "order"))
-            if keys is not None and keys.order == "key" and (consume := build(scratch, Consume, (*path, "consume"))):
+            if keys is None or keys.order != "key":
+                continue
+            if consume := build(scratch, Consume, (*path, "consume")):
                 consumers[consumer] = consume
     return consumers
 
@@ -74,14 +76,15 @@ def with_source(
         sources.problem((*path, "for_handlers"), "this key only for a sink of the type kafka, sqs, sns or redis-stream")
     if sink.consume is None:
         return sink
-    if (kind := sink.consume.foreign_kind) and not any(matches(pattern, kind) for pattern in sink.consume.kinds):
+    foreign_kind = sink.consume.foreign_kind
+    if foreign_kind and not any(matches(pattern, foreign_kind) for pattern in sink.consume.kinds):
         sources.problem((*path, "consume", "foreign_kind"), "a kind that consume.kinds matches, or nothing would run")
     name = sink.consume.sink
     names = sources.at("sinks")
-    scratch = sources.copy(same_files=True)
     if name not in names:
         sources.problem((*path, "consume", "sink"), f"a configured sink ({nearest(name, names)})")
         return sink
+    scratch = sources.copy(same_files=True)
     source = None if source_name(sources, name) else read(scratch, name)
     if scratch.problems:
         sources.problem((*path, "consume", "sink"), f"a valid sink ({scratch.problems[0]})")
@@ -94,8 +97,9 @@ def with_source(
         except BadOption as error:
             sources.problem((*path, error.name), error.expected)
         else:
+            conflicts = _conflicts(sources, sink, read) if check else ()
             # Both sinks get the problem: if one of them ran, it would take the messages of the other.
-            for other, conflict in _conflicts(sources, sink, read) if check else ():
+            for other, conflict in conflicts:
                 cause = f'each message would reach only one sink, as sink "{other}" also reads {conflict}'
                 sources.problem((*path, "consume"), f"messages that no other sink takes ({cause})")
     return sink
@@ -111,10 +115,10 @@ def _conflicts(
 
     @cache
     def broker_of(name: str) -> Consumable | None:
+        if name not in sources.at("sinks") or source_name(sources, name):
+            return None
         scratch = sources.copy()
-        broker_settings = (
-            read(scratch, name) if name in sources.at("sinks") and not source_name(sources, name) else None
-        )
+        broker_settings = read(scratch, name)
         if scratch.problems or broker_settings is None or not issubclass(broker_settings.sink_class, Consumable):
             return None
         return cast(Consumable, broker_settings.sink_class(broker_settings.config))
@@ -127,7 +131,9 @@ def _conflicts(
         path = ("sinks", other_name, "consume")
         scratch.resolve(path)
         keys = build(scratch, Consume, path)
-        if scratch.problems or keys is None or (broker := broker_of(keys.sink)) is None:
+        if scratch.problems or keys is None:
+            continue
+        if (broker := broker_of(keys.sink)) is None:
             continue
         subscription = Subscription(keys.group or other_name, keys.destinations, keys.kinds, False, sink.lease)
         with suppress(BadOption):

@@ -69,8 +69,10 @@ class Timetable:
             for second in self._seconds:
                 # When the clocks go back, cronsim also yields times from the hour's first pass, which may be in the
                 # past.
-                if (tick := minute.astimezone(UTC) + second * SECOND) > moment:
-                    yield (moment := tick)
+                tick = minute.astimezone(UTC) + second * SECOND
+                if tick > moment:
+                    moment = tick
+                    yield tick
 
     def next_after(self, moment: datetime) -> datetime:
         """Return the first tick that is later than `moment`. Raises `ValueError` if there is none."""
@@ -90,11 +92,9 @@ class Timetable:
         if self._is_hourly:
             return tick
         if local is not None:
-            return (
-                datetime.fromisoformat(local).replace(tzinfo=self.zone).astimezone(UTC)
-                if local != self.local(tick)
-                else tick
-            )
+            if local == self.local(tick):
+                return tick
+            return datetime.fromisoformat(local).replace(tzinfo=self.zone).astimezone(UTC)
         if not self._is_tick(tick):
             for shift in _SHIFTS:
                 if self._is_tick(tick - shift):
@@ -111,7 +111,10 @@ class Timetable:
         while self.next_after(tick) <= until:
             middle = tick + (until - tick) / 2
             next_tick = self.next_after(middle)
-            tick, until = (next_tick, until) if next_tick <= until else (tick, middle)
+            if next_tick <= until:
+                tick = next_tick
+            else:
+                until = middle
         return tick
 
 
@@ -133,12 +136,14 @@ def expression(cron: str) -> str:
     if len(fields) == 6 and re.search(r"(?<!#)\d", fields[-1]):
         raise ValueError("the second as the first of six fields, and the day of the week as the last, by name (MON)")
     for index in (-3, -1):
-        fields[index] = "*" if fields[index] == "?" else fields[index]
+        if fields[index] == "?":
+            fields[index] = "*"
     fields[-1] = re.sub(r"(?<!SUN)-SUN", "-7", fields[-1])
     for index in range(-len(fields), 0):
         _check_field(fields, index)
     try:
-        next(parsed := CronSim(" ".join(fields), _ANY_TIME))
+        parsed = CronSim(" ".join(fields), _ANY_TIME)
+        next(parsed)
     except (CronSimError, StopIteration):
         raise ValueError("a date that exists: these days never occur in these months") from None
     if len(fields) == 6 and "-7" in fields[-1]:  # The result is parsed again, and six fields require day names.

@@ -78,13 +78,16 @@ def translated(text: str) -> str:
         amounts = re.findall(_AMOUNT, interval[1]) or [("1", interval[1])]
         return _from_interval(sum(int(number) * _UNITS[unit] for number, unit in amounts))
     if hours := _PAST_THE_HOUR.fullmatch(text):
-        return " ".join([str(int(hours[2])), *_from_interval(int(hours[1] or 1) * _UNITS["hour"]).split()[1:]])
+        _, *other_fields = _from_interval(int(hours[1] or 1) * _UNITS["hour"]).split()
+        return " ".join([str(int(hours[2])), *other_fields])
     if words := _WORDS.fullmatch(_TIME_FIRST.sub(r"\2 \1", text)):
         return _from_words(words)
-    if event and (calendar := _CALENDAR.fullmatch(event)):
+    calendar = _CALENDAR.fullmatch(event) if event else None
+    if calendar:
         return _from_systemd(calendar)
     if aws := re.fullmatch(r"cron ?\((.*)\)", text):
-        if len(fields := aws[1].split()) != 6:
+        fields = aws[1].split()
+        if len(fields) != 6:
             raise ValueError('six fields in cron(…), with the year last, or five without cron(…), as in "0 12 * * *"')
         return _from_quartz("0", *fields)
     fields = text.split()
@@ -123,7 +126,9 @@ def _from_interval(seconds: int) -> str:
 def _from_words(words: re.Match[str]) -> str:
     hour = 12 if words["time"] == "noon" else int(words["hour"] or 0)
     minute = int(words["minute"] or 0)
-    if (words["half"] and not 1 <= hour <= 12) or (words["hour"] and not (words["half"] or words["minute"])):
+    is_out_of_range = words["half"] and not 1 <= hour <= 12
+    is_bare_hour = words["hour"] and not (words["half"] or words["minute"])
+    if is_out_of_range or is_bare_hour:
         raise ValueError('a time such as "5pm" or "17:00", or a cron expression such as "0 17 * * *"')
     if words["half"]:
         hour = hour % 12 + (12 if words["half"] == "pm" else 0)
@@ -139,7 +144,8 @@ def _from_systemd(event: re.Match[str]) -> str:
     _check_year(field("year", "*"))
     days = field("days", "*")
     day = field("day", "-*")
-    if day.startswith("~") and day != "~1" and (days == "*" or day != "~7/1"):
+    is_last_weekday = days != "*" and day == "~7/1"
+    if day.startswith("~") and day != "~1" and not is_last_weekday:
         raise ValueError('a day that is counted from the start of the month, or L for its last day, as in "0 0 L * *"')
     day = "l" if day == "~1" else day.removeprefix("-")
     if days != "*" and day != "*":
@@ -148,7 +154,8 @@ def _from_systemd(event: re.Match[str]) -> str:
         weeks = {"1-7": "#1", "8-14": "#2", "15-21": "#3", "22-28": "#4", "~7/1": "l"}
         if day not in weeks or days.upper() not in DAYS:
             raise ValueError('either days of the week or days of the month, or a form such as "0 9 * * MON#1"')
-        days = f"{DAYS.index(days.upper()) if weeks[day] == 'l' else days}{weeks[day]}"
+        weekday = DAYS.index(days.upper()) if is_last_weekday else days
+        days = f"{weekday}{weeks[day]}"
         day = "*"
     return _join_fields(field("second", "0"), field("minute", "0"), field("hour", "0"), day, field("month", "*"), days)
 
@@ -161,9 +168,9 @@ def _from_quartz(*fields: str) -> str:
     if "*" not in (day, days):
         raise ValueError('? for the day of the month or for the day of the week, or our form, such as "0 12 * * MON"')
     hour = re.sub(r"(?<![^,])(\d+)-(\d+)(?![^,])", _split_hour_range, hour)
-    return _join_fields(
-        second, minute, hour, day, month, days if days == "*" else ",".join(map(_translate_weekdays, days.split(",")))
-    )
+    if days != "*":
+        days = ",".join(map(_translate_weekdays, days.split(",")))
+    return _join_fields(second, minute, hour, day, month, days)
 
 
 def _split_hour_range(hours: re.Match[str]) -> str:
@@ -185,18 +192,22 @@ def _translate_weekdays(term: str) -> str:
     if not (span := re.fullmatch(rf"{day}(?:-{day})?(?:/([1-7]))?", term.replace("*", "1-7"))):
         raise ValueError('a day of the week from 1 (Sunday) to 7, or by name, as in "0 12 * * MON-FRI"')
     first = index(span[1])
-    last = index(span[2]) if span[2] else 6 if span[3] else first
+    if span[2]:
+        last = index(span[2])
+    elif span[3]:
+        last = 6  # A step without an end runs until Saturday.
+    else:
+        last = first
     if first < last and not span[3]:
         return f"{DAYS[first]}-{DAYS[last]}"
-    return ",".join(
-        DAYS[day_number % 7] for day_number in range(first, first + (last - first) % 7 + 1, int(span[3] or 1))
-    )
+    day_numbers = range(first, first + (last - first) % 7 + 1, int(span[3] or 1))
+    return ",".join(DAYS[day_number % 7] for day_number in day_numbers)
 
 
 def _check_year(year: str) -> None:
     """Accept only a field that means every year. 2099 is the last year that Quartz has."""
+    if year in ("*", "?", "*/1"):
+        return
     span = re.fullmatch(r"(\d{4})(?:-(\d{4})|/1)", year)
-    if year not in ("*", "?", "*/1") and not (
-        span and int(span[1]) <= datetime.now(UTC).year and int(span[2] or 2099) >= 2099
-    ):
+    if span is None or int(span[1]) > datetime.now(UTC).year or int(span[2] or 2099) < 2099:
         raise ValueError('* for the year, as a schedule such as "0 12 1 JAN *" repeats; for one date, use run_at')

@@ -50,7 +50,9 @@ def effective_of_sink(settings: Settings, name: str) -> list[Effective]:
     """
     sources = settings.sources
     root = ("sinks", name)
-    table = _dump(settings)["sinks"].get(name) or (sources.shown(root) if name in settings.broken else None)
+    table = _dump(settings)["sinks"].get(name)
+    if not table and name in settings.broken:
+        table = sources.shown(root)
     leaves = _leaves(table, root) if isinstance(table, dict) and table else ()
     return [
         Effective(spell(path[2:]), _display_value(sources, path, value), sources.origin(path)) for path, value in leaves

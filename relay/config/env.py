@@ -104,15 +104,20 @@ def _is_near_miss(name: str, valid_names: Collection[str]) -> bool:
         return True
     # Compare only the section if not all of its keys are known, or if the name has a double underscore, which suggests
     # that the variable is meant for the relay.
-    sections = SECTIONS if "__" in rest else (*NAMED, "routes") if suffix else ()
-    return any(_are_similar(first_word, section.upper()) for section in sections) or any(
-        _are_similar(rest, valid_name.removeprefix(PREFIX)) for valid_name in valid_names
-    )
+    sections: tuple[str, ...] = ()
+    if "__" in rest:
+        sections = SECTIONS
+    elif suffix:
+        sections = (*NAMED, "routes")
+    if any(_are_similar(first_word, section.upper()) for section in sections):
+        return True
+    return any(_are_similar(rest, valid_name.removeprefix(PREFIX)) for valid_name in valid_names)
 
 
 def _are_similar(word: str, other: str) -> bool:
     """Return whether the words differ by one wrong or swapped letter, or by two missing ones. `_` does not count."""
-    word, other = word.replace("_", ""), other.replace("_", "")
+    word = word.replace("_", "")
+    other = other.replace("_", "")
     if abs(len(word) - len(other)) > 2:
         return False
     matching_letters = sum(block.size for block in SequenceMatcher(None, word, other).get_matching_blocks())
@@ -163,13 +168,16 @@ def _split_first_key(node: Any, rest: str) -> tuple[str | int, str]:
     A key that the table `node` already has is returned in its configured spelling. If `node` is a list, a number is
     returned as an index.
     """
-    # Try the longest keys first, because a sink's name may itself contain "__".
-    for key in sorted(node, key=len, reverse=True) if isinstance(node, dict) else ():
-        normalized_key = re.sub(r"[-.]", "_", key.lower())
-        if rest == normalized_key or rest.startswith(f"{normalized_key}__"):
-            return key, rest[len(normalized_key) + 2 :]
+    if isinstance(node, dict):
+        # Try the longest keys first, because a sink's name may itself contain "__".
+        for key in sorted(node, key=len, reverse=True):
+            normalized_key = re.sub(r"[-.]", "_", key.lower())
+            if rest == normalized_key or rest.startswith(f"{normalized_key}__"):
+                return key, rest[len(normalized_key) + 2 :]
     head, _, tail = rest.partition("__")
-    return int(head) if isinstance(node, list) and head.isdecimal() and len(head) < 10 else head, tail
+    if isinstance(node, list) and head.isdecimal() and len(head) < 10:
+        return int(head), tail
+    return head, tail
 
 
 def _is_in_unknown_table(tree: dict[str, Any], path: KeyPath) -> bool:
@@ -190,7 +198,9 @@ def _table_names(tree: dict[str, Any], section: str) -> list[str]:
 def _describe_routes(tree: dict[str, Any]) -> str:
     routes = tree.get("routes")
     count = len(routes) if isinstance(routes, list) else 0
-    return f"routes 0 to {count - 1} are" if count > 1 else "only route 0 is" if count else "no route is"
+    if count > 1:
+        return f"routes 0 to {count - 1} are"
+    return "only route 0 is" if count else "no route is"
 
 
 def _known_names(tree: dict[str, Any], valid_keys: Mapping[str, Collection[str]]) -> list[str]:

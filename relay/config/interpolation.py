@@ -214,7 +214,8 @@ def _escape_in_url(text: str, before: str, after: str) -> str:
         return quote(text, safe="/")
     if "@" in re.split(r"[/?#]", after)[0]:
         # If the reference is all that precedes "@", it may hold "user:password".
-        return quote(text, safe="" if before or not after.startswith("@") else ":")
+        is_whole_login = not before and after.startswith("@")
+        return quote(text, safe=":" if is_whole_login else "")
     return unquoted(text)  # A host, or several.
 
 

@@ -24,7 +24,9 @@ def spell(path: KeyPath) -> str:
         if isinstance(part, int):
             text += f"[{part}]"
         else:
-            text += "." * bool(text) + (part if _BARE_KEY.fullmatch(part) else json.dumps(part, ensure_ascii=False))
+            if text:
+                text += "."
+            text += part if _BARE_KEY.fullmatch(part) else json.dumps(part, ensure_ascii=False)
     return text
 
 
@@ -61,11 +63,13 @@ def too_deep(value: Any) -> bool:
     """Return whether `value` has more than `MAX_DEPTH` levels of dicts and lists. It does not recurse."""
     level = [value]
     for _ in range(MAX_DEPTH):
-        level = [
-            child
-            for parent in level
-            for child in (parent.values() if isinstance(parent, dict) else parent if isinstance(parent, list) else ())
-        ]
+        children: list[Any] = []
+        for parent in level:
+            if isinstance(parent, dict):
+                children.extend(parent.values())
+            elif isinstance(parent, list):
+                children.extend(parent)
+        level = children
     return any(isinstance(child, (dict, list)) for child in level)
 
 
@@ -76,7 +80,9 @@ def same_word(word: str, candidates: Iterable[str]) -> str | None:
         return re.sub(r"[\s_-]", "", text).lower()
 
     matches = [candidate for candidate in candidates if letters(candidate) == letters(word)]
-    return word if word in matches else matches[0] if len(matches) == 1 else None
+    if word in matches:
+        return word
+    return matches[0] if len(matches) == 1 else None
 
 
 def nearest(word: str, candidates: Collection[str]) -> str:

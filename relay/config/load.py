@@ -180,9 +180,8 @@ def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
         with suppress(ConfigError):
             routes.append(sources.checked(build(sources, Route, ("routes", index))))
     fields = dict(settings) | {"sources": sources, "sinks": sinks, "routes": tuple(routes), "schedules": schedules}
-    return Settings.model_construct(None, **fields), not (broken_sinks or broken_schedules) and len(
-        routes
-    ) == route_count
+    are_all_valid = not broken_sinks and not broken_schedules and len(routes) == route_count
+    return Settings.model_construct(None, **fields), are_all_valid
 
 
 def _read_base(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[str, Any]]:

@@ -61,7 +61,8 @@ def libpq_url(url: str) -> str:
         query = re.sub(r"(?<![^&])ssl(=true)?(?![^&])", replacement, query.replace("+", "%20"))
     parameters = "&".join(filter(None, map(_translate_parameter, query.split("&"))))
     scheme = "postgres" if url.startswith("postgres://") else "postgresql"
-    return f"{scheme}://{match['place']}{'?' * bool(parameters)}{parameters}"
+    base_url = f"{scheme}://{match['place']}"
+    return f"{base_url}?{parameters}" if parameters else base_url
 
 
 def _translate_parameter(pair: str) -> str:

@@ -50,10 +50,13 @@ def _day_fields_warning(cron: str) -> str | None:
     fields = cron.split()
     days = fields[-3]
     weekdays = fields[-1]
+    if days[0] == "*" or weekdays[0] == "*":
+        return None
     span = re.fullmatch(r"(\d+)-(\d+)", days)
     # Two forms suggest that both fields are meant to match: six fields, as in Spring, which requires both, and a
     # seven-day range, which usually means something like "the first Monday".
-    if days[0] == "*" or weekdays[0] == "*" or not (len(fields) == 6 or (span and int(span[2]) - int(span[1]) == 6)):
+    is_seven_days = span is not None and int(span[2]) - int(span[1]) == 6
+    if len(fields) != 6 and not is_seven_days:
         return None
     return (
         f"it runs on the days {days} of each month, and also on every {weekdays}, as in cron and unlike in Spring: "

@@ -69,10 +69,11 @@ class Schedule(Frozen):
         """Move a zone from `cron` to `timezone`. An invalid or conflicting zone stays, so `expression` rejects it."""
         if isinstance(keys, dict) and isinstance(keys.get("cron"), str):
             cron, inline_zone = split_zone(keys["cron"])
+            if inline_zone is None:
+                return keys
+            timezone = keys.get("timezone", inline_zone)
             with suppress(ValueError):
-                if inline_zone is not None and zone_name(inline_zone) == zone_name(
-                    str(keys.get("timezone", inline_zone))
-                ):
+                if zone_name(inline_zone) == zone_name(str(timezone)):
                     return keys | {"cron": cron, "timezone": inline_zone}
         return keys
 
@@ -117,13 +118,13 @@ def read_schedule(sources: Sources, name: str) -> Schedule | None:
         expected = 'a schedule name of 1 to 63 characters from a-z, 0-9, "_" and "-"'
         sources.problem(path, expected, json.dumps(name, ensure_ascii=False))
     schedule = build(sources, Schedule, path)
-    sinks = sources.at("sinks") or ()
     if schedule is None:
         return None
     try:
         Timetable(schedule.cron, schedule.timezone).next_after(datetime.now(UTC))
     except ValueError as error:
         sources.problem((*path, "cron"), str(error))
+    sinks = sources.at("sinks") or ()
     if schedule.sink is not None and schedule.sink not in sinks:
         sources.problem((*path, "sink"), f"a configured sink ({nearest(schedule.sink, sinks)})")
     return schedule

@@ -420,16 +420,15 @@ def share_gaps(routes: Sequence[Route]) -> list[str]:
     for route in routes:
         shares.setdefault(route.kind, []).append(route.share)
     wildcard_patterns = [pattern for pattern in shares if "*" in pattern]
-    return [
-        f'routes of kind "{kind}" leave buckets out: {", ".join(map(str, gaps))}; these messages would go to no sink'
-        for kind in sorted(kinds)
-        if _gaps(shares[kind])
-        if (
-            gaps := _gaps(
-                share for pattern in (kind, *wildcard_patterns) if covers(pattern, kind) for share in shares[pattern]
-            )
-        )
-    ]
+    problems = []
+    for kind in sorted(kinds):
+        if not _gaps(shares[kind]):
+            continue
+        covering_patterns = [pattern for pattern in (kind, *wildcard_patterns) if covers(pattern, kind)]
+        if gaps := _gaps(share for pattern in covering_patterns for share in shares[pattern]):
+            buckets = ", ".join(map(str, gaps))
+            problems.append(f'routes of kind "{kind}" leave buckets out: {buckets}; these messages would go to no sink')
+    return problems
 
 
 def _gaps(shares: Iterable[tuple[int, int]]) -> list[list[int]]:

@@ -160,9 +160,9 @@ class Sources:
         for index, url in enumerate(loaded_urls):
             name = server_name(url)
             # Several servers can share one address if they are behind a pooler.
-            url_getters[f"{name}[{index}]" if name in url_getters else name] = partial(
-                self.current, (*path, index), url
-            )
+            if name in url_getters:
+                name = f"{name}[{index}]"
+            url_getters[name] = partial(self.current, (*path, index), url)
         return url_getters
 
     def variable(self, path: KeyPath) -> str | None:
@@ -198,7 +198,9 @@ class Sources:
         return next((prefix for prefix in prefixes if isinstance(find(self._raw_tree, prefix), str)), path)
 
     def _display_value(self, path: KeyPath) -> Any:
-        display_value, value = find(self._display_tree, prefix := self._supplying_path(path)), find(self.tree, path)
+        prefix = self._supplying_path(path)
+        display_value = find(self._display_tree, prefix)
+        value = find(self.tree, path)
         if isinstance(display_value, str) and isinstance(self.at(*prefix), (list, dict)):
             # The string was parsed into a table or a list. Show the parsed value, because masking relies on its keys.
             return MASK if MASK in display_value and value is not MISSING else value
@@ -221,8 +223,10 @@ class Sources:
             return
         line = self._problem_line(path, expected, self._describe_value(path) if got is None else got)
         raw_value = find(self._raw_tree, self._supplying_path(path))
-        is_setting = path == ("service",) or len(path) > (2 if path[0] in NAMED else 1)
-        if is_setting and (references := sorted(referenced(raw_value))):
+        table_depth = 2 if path[0] in NAMED else 1
+        is_setting = path == ("service",) or len(path) > table_depth
+        references = sorted(referenced(raw_value)) if is_setting else []
+        if references:
             line += f" (from {', '.join('${' + reference + '}' for reference in references)})"
         self.problems.append(line)
 
@@ -331,7 +335,8 @@ def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mappin
             raise ConfigError([f"expected either {file} or {TEXT_VARIABLE}, got both"])
         file = f"${TEXT_VARIABLE}"
         try:
-            check_limits(tree := parse_toml(text.removeprefix("\N{BYTE ORDER MARK}")))
+            tree = parse_toml(text.removeprefix("\N{BYTE ORDER MARK}"))
+            check_limits(tree)
         except BadText as error:
             raise ConfigError([f"{file}: {error}"]) from error
     problems: list[str] = []
@@ -357,10 +362,13 @@ def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mappin
 def _join_kafka_options(tree: dict[str, Any]) -> None:
     """Restore the dots in the names of Kafka's client options. Without quotes, TOML reads `linger.ms` as a table."""
     sinks = tree.get("sinks")
-    for sink in sinks.values() if isinstance(sinks, dict) else ():
+    if not isinstance(sinks, dict):
+        return
+    for sink in sinks.values():
         if str(find(sink, ("type",))).lower() == "kafka":
             for path in (("client",), ("schema_registry", "client")):
-                if isinstance(client := find(sink, path), dict):
+                client = find(sink, path)
+                if isinstance(client, dict):
                     put(sink, path, dict(_flatten_keys(client)))
 
 

@@ -84,18 +84,18 @@ def _explain_libpq_error(text: str, url: str) -> str:
     keywords = [option.keyword.decode() for option in Conninfo.get_defaults()]
     close_matches = get_close_matches(quoted_input[1], keywords, n=1) if quoted_input else []
     if reason in ("invalid URI query parameter", "invalid connection option"):
-        return (
-            f'{description}; the nearest is "{close_matches[0]}"'
-            if close_matches
-            else f"{description}; use libpq's parameters, such as sslmode"
-        )
+        if close_matches:
+            return f'{description}; the nearest is "{close_matches[0]}"'
+        return f"{description}; use libpq's parameters, such as sslmode"
     return f"{description}; {_ENCODING_HINT if '://' in url else _QUOTING_HINT}"
 
 
 def _refused_parameters(url: str) -> Iterator[str]:
     """Yield the names of the parameters in the query of `url` that libpq refuses."""
+    if "://" not in url:
+        return
     _, _, after_login = url.rpartition("@")
-    for pair in after_login.partition("?")[2].split("&") if "://" in url else ():
+    for pair in after_login.partition("?")[2].split("&"):
         try:
             conninfo_to_dict(f"postgresql://?{pair}")
         except ProgrammingError:

@@ -61,7 +61,9 @@ def build(
     table = sources.at(*path)
     if table is None and find(sources.tree, path) is not MISSING:
         return None  # `check_sections` has already reported that it is not a table.
-    values = {k: v for k, v in (table or {}).items() if k not in besides and (only is None or k in only)}
+    values = {key: value for key, value in (table or {}).items() if key not in besides}
+    if only is not None:
+        values = {key: value for key, value in values.items() if key in only}
     try:
         instance = model.model_validate(values)
         _warn_of_months(sources, instance, path)
@@ -122,8 +124,10 @@ def _warn_of_months(sources: Sources, value: object, path: KeyPath) -> None:
     elif isinstance(value, tuple):
         for index, child in enumerate(value):
             _warn_of_months(sources, child, (*path, index))
-    elif isinstance(value, float) and str(raw_value).endswith("M") and (readings := ambiguity(raw_value)):
-        sources.warn(path, readings)
+    elif isinstance(value, float) and str(raw_value).endswith("M"):
+        readings = ambiguity(raw_value)
+        if readings:
+            sources.warn(path, readings)
 
 
 def _respell_choices(sources: Sources, model: type[BaseModel], path: KeyPath, errors: list[ErrorDetails]) -> bool:
@@ -133,8 +137,11 @@ def _respell_choices(sources: Sources, model: type[BaseModel], path: KeyPath, er
     """
     changed = False
     for error in errors:
+        if error["type"] != "literal_error":
+            continue
         error_path = _error_path(sources, model, path, error)
-        if error["type"] == "literal_error" and isinstance(word := sources.at(*error_path), str):
+        word = sources.at(*error_path)
+        if isinstance(word, str):
             choice = same_word(word, re.findall(r"'([^']*)'", error["ctx"]["expected"]))
             if choice not in (None, word):
                 put(sources.tree, error_path, choice)
@@ -144,7 +151,10 @@ def _respell_choices(sources: Sources, model: type[BaseModel], path: KeyPath, er
 
 def respell(sources: Sources, path: KeyPath, valid_names: Collection[str]) -> None:
     """If the word at `path` is one of `valid_names` in another spelling, as in `type = "Kafka"`, correct it."""
-    if isinstance(word := sources.at(*path), str) and (choice := same_word(word, valid_names)):
+    word = sources.at(*path)
+    if not isinstance(word, str):
+        return
+    if choice := same_word(word, valid_names):
         put(sources.tree, path, choice)
 
 
@@ -157,7 +167,10 @@ def _record_errors(
         loc = error["loc"]
         error_path = _error_path(sources, model, path, error)
         if error["type"] == "extra_forbidden":
-            _record_unknown_key(sources, error_path, [*_fields(model, loc[:-1]), *(besides if len(loc) == 1 else ())])
+            valid_names = list(_fields(model, loc[:-1]))
+            if len(loc) == 1:
+                valid_names.extend(besides)
+            _record_unknown_key(sources, error_path, valid_names)
             continue
         # A union has one error for each member type. They are joined by "or".
         format_hint = f", {AS_TEXT}" if error["type"] in _COLLECTION_ERRORS and sources.variable(error_path) else ""
@@ -236,7 +249,8 @@ def _fields(model: type[BaseModel], loc: KeyPath) -> Mapping[str, FieldInfo]:
         if get_origin(annotation) is dict:
             # The next part is a name that the user chose.
             annotation = get_args(annotation)[1] if next(names, None) else None
-        annotation = get_args(annotation)[0] if get_origin(annotation) is tuple else annotation
+        if get_origin(annotation) is tuple:
+            annotation = get_args(annotation)[0]
         if not (isinstance(annotation, type) and issubclass(annotation, BaseModel)):
             return {}
         model = annotation

@@ -25,17 +25,19 @@ def convert_texts(sources: Sources, path: KeyPath, annotations: list[Any]) -> No
     """Convert the values at and below `path` in `sources.tree`. `annotations` are the types that `path` accepts."""
     members = [member for annotation in annotations for member in _union_members(annotation)]
     if (text := sources.text_of(path)) is not None:
-        value = (
-            _convert_untyped(sources, path, text)
-            if Any in members
-            else _convert_typed(text, members, sources.at(*path))
-        )
+        if Any in members:
+            value = _convert_untyped(sources, path, text)
+        else:
+            value = _convert_typed(text, members, sources.at(*path))
         # Keep a value that already has the right type: a parsed table has its references resolved, and other variables
         # may have added keys to it.
         if type(value) is not type(sources.at(*path)):
             put(sources.tree, path, value)
     value = sources.at(*path)
-    for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
+    if not isinstance(value, (dict, list)):
+        return
+    keys = value if isinstance(value, dict) else range(len(value))
+    for key in keys:
         if child_types := [annotation for member in members for annotation in _annotations_at(member, key)]:
             convert_texts(sources, (*path, key), child_types)
 
@@ -61,7 +63,9 @@ def _convert_untyped(sources: Sources, path: KeyPath, text: str) -> Any:
     value = parsed_or_text(text)
     is_option = path[0] == "sinks" and "client" in path[2:]
     is_built_in = is_option and sources.at(*path[:2], "type") in tuple(EXTRAS)
-    if (is_option and is_verbatim(path)) or (is_built_in and _IDENTIFIER.search(str(path[-1]))):
+    if is_option and is_verbatim(path):
+        return text
+    if is_built_in and _IDENTIFIER.search(str(path[-1])):
         return text
     # Convert to a number only for built-in sinks, because a plug-in may expect text, and only if the number has the
     # same spelling, which "1.10" does not.
@@ -74,8 +78,10 @@ def _union_members(annotation: Any) -> Iterator[Any]:
     """Yield the alternatives of a union, without `Annotated`."""
     origin = get_origin(annotation)
     arguments = get_args(annotation)
-    if origin in (Annotated, Union, UnionType):
-        for argument in arguments[:1] if origin is Annotated else arguments:
+    if origin is Annotated:
+        yield from _union_members(arguments[0])
+    elif origin in (Union, UnionType):
+        for argument in arguments:
             yield from _union_members(argument)
     else:
         yield annotation
@@ -85,7 +91,10 @@ def _annotations_at(member: Any, key: str | int) -> list[Any]:
     """Return the types that a model, a mapping or a sequence accepts at `key`."""
     if _is_a(member, (BaseModel,)):
         return [field.annotation for name, field in member.model_fields.items() if key == (field.alias or name)]
-    return [Any] if member is Any else list(get_args(member)[1 if _is_a(member, (Mapping,)) else 0 :])
+    if member is Any:
+        return [Any]
+    arguments = list(get_args(member))
+    return arguments[1:] if _is_a(member, (Mapping,)) else arguments
 
 
 def _is_a(annotation: Any, classes: tuple[type, ...]) -> bool:
