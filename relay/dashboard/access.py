@@ -83,7 +83,8 @@ class Access:
         Behind a trusted proxy, this is the forwarded address. Otherwise all clients would share the proxy's address,
         and one client's failed logins could lock out the others.
         """
-        if self._is_from_proxy(request) and (forwarded := request.headers.getlist("x-forwarded-for")):
+        forwarded = request.headers.getlist("x-forwarded-for") if self._is_from_proxy(request) else []
+        if forwarded:
             # The proxy adds the last entry. The client may have sent the others.
             return forwarded[-1].rpartition(",")[2].strip()[:100]
         return request.client.host if request.client else ""

@@ -74,7 +74,7 @@ def search(database: BoundedDatabase, name: str, params: Mapping[str, Any], afte
             after = None
             continue
         after = window_rows[-1]["position"]
-        examined_rows = examined_rows + window
+        examined_rows += window
         if time.monotonic() > deadline:
             return Page(matches, after, examined_rows if len(matches) < rows else 0)
 

@@ -31,10 +31,13 @@ class _Level:
 def paths_under(root: str, paths: Iterable[str]) -> Suffixes:
     """Return the rest of each dotted mask path that applies inside `root` (`payload` or `headers`), for `masked`. Empty
     if nothing there is masked."""
-    # A Celery task's headers repeat its arguments inside a string, which no path can match. Mask them entirely.
-    paths = [*configured_paths, "headers.celery.headers"] if (configured_paths := list(paths)) else []
+    all_paths = list(paths)
+    if all_paths:
+        # A Celery task's headers repeat its arguments inside a string, which no path can match. Mask them entirely.
+        all_paths.append("headers.celery.headers")
     # "card.**" also stands for "card" itself, which may be a string.
-    return _step(frozenset(tuple(re.sub(r"(\.\*\*)+$", "", path).casefold().split(".")) for path in paths), root)
+    trimmed_paths = (re.sub(r"(\.\*\*)+$", "", path) for path in all_paths)
+    return _step(frozenset(tuple(path.casefold().split(".")) for path in trimmed_paths), root)
 
 
 def masked(text: bytes, suffixes: Suffixes, encoding: str = "utf-8") -> bytes:
@@ -42,9 +45,10 @@ def masked(text: bytes, suffixes: Suffixes, encoding: str = "utf-8") -> bytes:
     by `"***"`. Names match in any case; all other bytes are kept."""
     pieces = []
     kept_from = 0
-    for start, end in _spans(text, suffixes, encoding) if suffixes else ():
-        pieces += [text[kept_from:start], MASK]
-        kept_from = end
+    if suffixes:
+        for start, end in _spans(text, suffixes, encoding):
+            pieces += [text[kept_from:start], MASK]
+            kept_from = end
     return b"".join([*pieces, text[kept_from:]])
 
 
@@ -56,11 +60,13 @@ def indented(text: bytes) -> bytes:
     for token in _TOKEN.findall(text):
         closes = token in b"}]"
         opened = previous_token in (b"{", b"[")
-        depth -= closes
+        if closes:
+            depth -= 1
         if previous_token == b"," or closes != opened:
             pieces.append(b"\n" + b"  " * min(depth, MAX_INDENT))
         pieces.append(b": " if token == b":" else token)
-        depth += token in b"{["
+        if token in b"{[":
+            depth += 1
         previous_token = token
     return b"".join(pieces)
 
@@ -95,11 +101,14 @@ def _spans(text: bytes, suffixes: Suffixes, encoding: str) -> Iterator[tuple[int
 def _end_of(first: re.Match[bytes], tokens: Iterator[re.Match[bytes]], length: int) -> int:
     """Return the offset at which the JSON value that begins with the token `first` ends, consuming its `tokens`. Return
     `length`, that of the whole text, if the value is cut off."""
-    depth = int(first[0] in b"{[")
-    if not depth:
+    if first[0] not in b"{[":
         return first.end()
+    depth = 1
     for match in tokens:
-        depth += (match[0] in b"{[") - (match[0] in b"}]")
+        if match[0] in b"{[":
+            depth += 1
+        elif match[0] in b"}]":
+            depth -= 1
         if not depth:
             return match.end()
     return length
@@ -117,7 +126,8 @@ def _step_by_name(suffixes: Suffixes, name: str) -> Suffixes:
     inside `a`, so a key with dots is matched both whole and part by part."""
     whole = _step(suffixes, name)
     for part in name.split("."):
-        suffixes = suffixes if () in suffixes else _step(suffixes, part)
+        if () not in suffixes:
+            suffixes = _step(suffixes, part)
     return whole | suffixes
 
 

@@ -89,10 +89,7 @@ def plots(
     ]
     results = []
     for title, format_value, fields in layout:
-        series = {
-            name: {point.at: value for point in points if _is_number(value := getattr(point, field))}
-            for field, name in fields.items()
-        }
+        series = {name: _values_by_time(points, field) for field, name in fields.items()}
         is_time = format_value in (span, about_span)
         max_value = max((value for values in series.values() for value in values.values()), default=0) or 1
         step = _step(max_value / MAX_Y_STEPS, 1 if format_value in (_backlog, _percent) else 0.001, is_time=is_time)
@@ -107,7 +104,8 @@ def plots(
             )
             for name, values in series.items()
         ]
-        levels = [(span if is_time else rounded)(n * step) for n in range(steps, 0, -1)] + ["0"]
+        format_level = span if is_time else rounded
+        levels = [format_level(n * step) for n in range(steps, 0, -1)] + ["0"]
         grid = "".join(f"M0 {n / steps * HEIGHT:.1f}H{WIDTH}" for n in range(steps + 1))
         grid += "".join(f"M{position / 100 * WIDTH:.1f} 0V{HEIGHT}" for position, _ in times)
         readings = [
@@ -116,6 +114,11 @@ def plots(
         ]
         results.append(Plot(title, levels, times, grid, lines, json.dumps(readings, ensure_ascii=False)))
     return results
+
+
+def _values_by_time(points: Sequence[Point | PlotPoint], field: str) -> dict[float, float]:
+    values = ((point.at, getattr(point, field)) for point in points)
+    return {timestamp: value for timestamp, value in values if _is_number(value)}
 
 
 def _is_number(value: float | None) -> bool:
@@ -132,7 +135,8 @@ def _step(min_step: float, resolution: float, *, is_time: bool) -> float:
     if is_time and min_step <= STEPS_S[-1]:
         return next(step for step in STEPS_S if step >= min_step)
     unit = 86_400 if is_time else resolution
-    return next(step for power in count() for digit in (1, 2, 5) if (step := digit * unit * 10.0**power) >= min_step)
+    round_steps = (digit * unit * 10.0**power for power in count() for digit in (1, 2, 5))
+    return next(step for step in round_steps if step >= min_step)
 
 
 def _path(values: dict[float, float], percent: Callable[[float], float], top: float, gap_s: float) -> str:

@@ -62,13 +62,13 @@ class BoundedDatabase(Database):
             cursor = _execute(conn, sql, params)
             columns = [(column.name, readers.get(column.type_code)) for column in cursor.description or ()]
             rows = cursor.fetchall()
-        return [
-            {
-                name: read(value) if read and value is not None else value
-                for (name, read), value in zip(columns, row, strict=True)
-            }
-            for row in rows
-        ]
+        named_rows = []
+        for row in rows:
+            named_row = {}
+            for (name, read), value in zip(columns, row, strict=True):
+                named_row[name] = read(value) if read and value is not None else value
+            named_rows.append(named_row)
+        return named_rows
 
 
 def _execute(

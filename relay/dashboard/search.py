@@ -103,11 +103,8 @@ SOURCES: Final = [start.source for start in STARTS]
 def read_terms(text: str) -> Terms:
     """Return the possible interpretations of the text in the search box."""
     stripped_text = text.strip()
-    unquoted = (
-        stripped_text[1:-1]
-        if len(stripped_text) > 2 and stripped_text[0] == stripped_text[-1] and stripped_text[0] in "\"'"
-        else stripped_text
-    )
+    is_quoted = len(stripped_text) > 2 and stripped_text[0] == stripped_text[-1] and stripped_text[0] in "\"'"
+    unquoted = stripped_text[1:-1] if is_quoted else stripped_text
     # Pages show control characters as escapes, and people copy keys from there.
     unescaped = _ESCAPE.sub(lambda match: match[0].encode().decode("unicode_escape"), stripped_text)
     terms = Terms(list({text, stripped_text, unquoted, unescaped}), pattern=unquoted if "*" in unquoted else None)
@@ -163,10 +160,11 @@ def step(database: BoundedDatabase, terms: Terms, position: Position, rows: int)
             return Step(matches, Position(position.source, matches[-1]["major"], matches[-1]["minor"], seen), part.done)
         if part.next:
             position = part.next._replace(seen=seen)
-            is_quick = time.monotonic() - started_at < QUICK_S
-            pages = min(2 * pages, MAX_PAGES) if is_quick else pages
+            if time.monotonic() - started_at < QUICK_S:
+                pages = min(2 * pages, MAX_PAGES)
         elif later_passes := STARTS[SOURCES.index(position.source) + 1 :]:
-            position = later_passes[0 if len(seen) < MAX_SEEN else -1]._replace(seen=seen)
+            next_pass = later_passes[0] if len(seen) < MAX_SEEN else later_passes[-1]
+            position = next_pass._replace(seen=seen)
             pages = FIRST_PAGES
         else:
             return Step(matches, None)
@@ -188,13 +186,15 @@ def matched_by(terms: Terms, row: Row) -> str:
     """Return the name of the field by which the search found the message `row`."""
     if terms.jid == jids.prefix(row["message_id"]):
         return "jid"
-    by_number = (name for name in ("id", "message_id") if row[name] == getattr(terms, name))
-    by_text = (name for name in ("key", "dedupe_key", "kind") if row[name] in terms.texts)
-    return (
-        next(by_number, None)
-        or next(by_text, None)
-        or ("header" if terms.header else "kind" if terms.pattern else "key")
-    )
+    for name in ("id", "message_id"):
+        if row[name] == getattr(terms, name):
+            return name
+    for name in ("key", "dedupe_key", "kind"):
+        if row[name] in terms.texts:
+            return name
+    if terms.header:
+        return "header"
+    return "kind" if terms.pattern else "key"
 
 
 def _pending(database: BoundedDatabase, terms: Terms, position: Position, pages: int, rows: int) -> Step:
@@ -213,11 +213,9 @@ def _newest_first(database: BoundedDatabase, terms: Terms, position: Position, p
         return Step([], None)
     bounds = {"lowest": lowest, "highest": highest, "before": position.minor or None}
     matches = _matches(database, position.table, terms, rows, skipped=position.skipped, **bounds)
-    return (
-        Step(matches, Position(position.source, lowest), (last - lowest) / (last - first))
-        if lowest > first
-        else Step(matches, None)
-    )
+    if lowest > first:
+        return Step(matches, Position(position.source, lowest), (last - lowest) / (last - first))
+    return Step(matches, None)
 
 
 def _matches(database: BoundedDatabase, source: str, terms: Terms, rows: int, **bounds: Any) -> list[Row]:

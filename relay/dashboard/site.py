@@ -115,6 +115,9 @@ class Visit:
         """
         path = self.request.scope["path"]
         query = {} if self.request.method == "POST" else self.params
+        address = self.site.primary.address
+        if not address and self.site.standby:
+            address = self.site.standby.address
         html = self.site.templates.get_template(f"{template}.html").render(
             values,
             person=self._person,
@@ -124,7 +127,7 @@ class Visit:
             given=query,
             link=self.link,
             here=lambda **changes: self.link(path, **{**query, **changes}),
-            address=self.site.primary.address or (self.site.standby and self.site.standby.address),
+            address=address,
             reading=self.reader,
             standby_lag=self.reader.standby_lag(),
             now=datetime.now(UTC),

@@ -110,9 +110,8 @@ class ActionRunner:
             del params["id"]
 
         def report(counts: Mapping[str, int]) -> bool:
-            return database.query(
-                statement("dashboard/dashboard/report_action"), {**identity, "more": json.dumps(counts)}
-            ) == [(True,)]
+            progress = {**identity, "more": json.dumps(counts)}
+            return database.query(statement("dashboard/dashboard/report_action"), progress) == [(True,)]
 
         with audit.acting(kind.command, params, row["reason"], user=person):
             for batch in kind.run(database, json.loads(row["chosen"]), Request(row["reason"], self._adoptions, report)):

@@ -41,31 +41,33 @@ def show(visit: Visit, problem: str | None = None) -> Response:
     action = panel.value[0] if panel.value else None
     discarded_ids = action["filter"].get("id") if action and action["name"] == "discard" else None
     blocks = blocking_dead(visit, list(map(lists.number, discarded_ids.split(",")))) if discarded_ids else {}
-    is_on_messages = action and action["kind"].page == "/messages"
     requeued: Panel[dict[str, Any]] = Panel()
     if action and action["followed"] and action["state"] != "running":
         requeued = visit.site.operator_reader().panel(partial(_requeued, visit, action))
+    tables: Panel[list[str]] = Panel()
+    if action and action["kind"].page == "/messages":
+        tables = tables_panel(visit, action["filter"].get("sink"))
     return visit.render(
         "action",
         400 if problem else 200,
         live=False,
         id=_id(visit),
         found=Panel(action, panel.problem),
-        phrase=action and _phrase(action),
+        phrase=_phrase(action) if action else None,
         problem=problem,
         fates=OUTCOME_LABELS,
         most=MAX_COUNT,
         requeued=requeued,
         blocks=blocks,
-        tables=tables_panel(visit, action["filter"].get("sink")) if action and is_on_messages else Panel(),
+        tables=tables,
     )
 
 
 def count(visit: Visit) -> Response:
     """Count an action's targets and ask for a confirmation. With the parameter `now`, an action on one message
     that the form names is done at once, unless it cannot be undone."""
-    name = visit.params.get("action", "")
     form = visit.params
+    name = form.get("action", "")
     if name not in KINDS:
         raise UsageError(f"expected one of these actions: {', '.join(KINDS)}")
     params = {key: form[key] for key in KINDS[name].filters if key in form}
@@ -73,7 +75,8 @@ def count(visit: Visit) -> Response:
         # Without an id, the action would apply to every message that matches the filter.
         raise UsageError("Nothing was changed. Select at least one message.")
     header = search.read_terms(params.get("header", "")).header
-    if header and (refusal := search.header_refusal(header, visit.person.payloads, visit.site.config.masks)):
+    refusal = search.header_refusal(header, visit.person.payloads, visit.site.config.masks) if header else None
+    if refusal:
         raise UsageError(f"Nothing was changed: {refusal}.")
     with _operator_connection(visit) as (database, runner):
         target_count, is_exact, selection = KINDS[name].count(database, params)
@@ -89,11 +92,12 @@ def confirm(visit: Visit) -> Response:
     action = _id(visit)
     person = visit.person.name
     reason = one_line(cut(visit.params.get("reason", ""), MAX_REASON_LENGTH)) or None
+    problem = None
     with _operator_connection(visit) as (database, runner):
-        actions = read_actions(database, id=action)
-        problem = actions and _confirmation_problem(actions[0], person, visit.params.get("phrase", ""), reason)
-        if actions and not problem:
-            _start(database, runner, action, person, reason)
+        if actions := read_actions(database, id=action):
+            problem = _confirmation_problem(actions[0], person, visit.params.get("phrase", ""), reason)
+            if not problem:
+                _start(database, runner, action, person, reason)
     return show(visit, problem) if problem else _to_page(visit, action)
 
 

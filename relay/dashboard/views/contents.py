@@ -77,11 +77,9 @@ def _message(visit: Visit, page: int | None) -> Response:
     if panel.value == []:
         explanation = "It was requeued or discarded." if page is None else "It was delivered, or has changed its state."
         return visit.render("refused", 404, title=f"Message {id} is not here", text=explanation, search=id)
-    contents = (
-        _contents(visit, id, panel.value[0]["place"], MAX_PAYLOAD_BYTES[display_mode])
-        if display_mode and panel.value
-        else Panel[Contents]()
-    )
+    contents: Panel[Contents] = Panel()
+    if display_mode and panel.value:
+        contents = _contents(visit, id, panel.value[0]["place"], MAX_PAYLOAD_BYTES[display_mode])
     if display_mode == "download" and contents.value:
         return _download(visit, id, contents.value)
     texts = {name: _fold(text) for name, text in _texts(contents.value, display_mode).items()} if contents.value else {}
@@ -128,19 +126,24 @@ def _contents(visit: Visit, id: int, ctid: str | None, max_bytes: int) -> Panel[
             )
             encoding = database.encoding
     except RelayError as error:
-        return Panel(
-            problem=describe_problem(error) + ("" if site.operator else ". Payloads are read through operator_url")
-        )
+        problem = describe_problem(error)
+        if not site.operator:
+            problem += ". Payloads are read through operator_url"
+        return Panel(problem=problem)
     if not rows:
         return Panel(problem="The message was just delivered, removed or changed. Search for its id.")
     log.info("payload was shown", code="dashboard_payload_shown", user=person.name, id=id, payloads=person.payloads)
     ((headers, payload, is_json),) = rows
     paths = _masks(visit)
     suffixes = masks.paths_under("payload", paths)
-    visible_payload = (
-        masks.masked(payload[:max_bytes], suffixes, encoding) if is_json else None if suffixes else payload[:max_bytes]
-    )
-    headers = headers and masks.masked(headers[:max_bytes], masks.paths_under("headers", paths), encoding)
+    if is_json:
+        visible_payload = masks.masked(payload[:max_bytes], suffixes, encoding)
+    elif suffixes:
+        visible_payload = None
+    else:
+        visible_payload = payload[:max_bytes]
+    if headers:
+        headers = masks.masked(headers[:max_bytes], masks.paths_under("headers", paths), encoding)
     return Panel(
         Contents(
             headers,
@@ -158,7 +161,8 @@ def _download(visit: Visit, id: int, contents: Contents) -> Response:
         return visit.refuse(403, "Refused", WITHHELD)
     if contents.is_cut:
         return visit.refuse(400, "Too large", "The payload is larger than 1 MiB. Use the command line with --payload.")
-    name = f"message-{id}{'-masked' * contents.is_masked}.{'json' if contents.is_json else 'bin'}"
+    stem = f"message-{id}-masked" if contents.is_masked else f"message-{id}"
+    name = f"{stem}.json" if contents.is_json else f"{stem}.bin"
     # Send the payload as a binary attachment, so that a browser never executes it.
     headers = {"Content-Disposition": f'attachment; filename="{name}"'}
     return Response(contents.payload, media_type="application/octet-stream", headers=headers)

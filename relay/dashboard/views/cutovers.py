@@ -47,7 +47,7 @@ def cutovers(visit: Visit) -> Response:
         if adoption and state and not state["finished_at"]:
             costly = visit.site.costly_gates[name].latest()
             gates = {"quick": quick_gates(visit.reader, adoption, state["share"]), "costly": costly}
-        is_bridge = adoption.is_bridge and not adoption.cutover if adoption else any(map(describes_bridge, reports))
+        is_bridge = (adoption.is_bridge and not adoption.cutover) if adoption else any(map(describes_bridge, reports))
         adoptions.append(
             {"name": name, "place": metadata, "state": state, "reports": reports, "is_bridge": is_bridge}
             | {"counts": counts, "details": details, "gates": gates}

@@ -114,10 +114,12 @@ def _with_jobs(visit: Visit, values: dict[str, Any]) -> dict[str, Any]:
     jobs = visit.site.operator_reader().panel(
         lambda database: read_jobs(database, page.rows, paths, arguments=arguments)
     )
-    for id in (jobs.value or ()) if arguments else ():
+    if not arguments:
+        return values | {"jobs": jobs}
+    for id in jobs.value or ():
         log.info("payload was shown", code="dashboard_payload_shown", user=person.name, id=id, payloads=person.payloads)
     # A page that shows arguments does not refresh itself, because every view of a payload is logged.
-    return values | {"jobs": jobs, "live": values["live"] and not arguments}
+    return values | {"jobs": jobs, "live": False}
 
 
 def _sink_names(visit: Visit) -> list[str]:

@@ -62,12 +62,14 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
     stats = stats_panel(visit)
     sinks = sinks_panel(visit)
     applied = {row["name"]: row for row in sinks.value or ()}
+    counted = {sink_stats.name: sink_stats for sink_stats in stats.value.snapshot.sinks} if stats.value else {}
     params = {"sink": sink, "window": lists.WINDOW, "rows": lists.ROWS}
+    drift_sinks = [sink] if sink else ()
     return {
         "stats": stats,
         "sinks": sinks,
         "applied": applied,
-        "counted": {sink_stats.name: sink_stats for sink_stats in stats.value.snapshot.sinks} if stats.value else {},
+        "counted": counted,
         "limits": visit.panel(lambda database: read_limit_states(database, list(applied)), name="limits"),
         "destinations": visit.panel(
             lambda database: database.rows(statement("dashboard/dashboard/destinations"), **params),
@@ -75,9 +77,7 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
         ),
         **hold_values(visit, SHOWN_HOLDS),
         **cause_values(visit),
-        "drift": visit.panel(
-            lambda database: describe_reports(read_reports(database), [sink] if sink else ()), primary=True
-        ),
+        "drift": visit.panel(lambda database: describe_reports(read_reports(database), drift_sinks), primary=True),
         "most_rows": lists.ROWS,
         "late": LATE_S,
         "rewind_shown": REWIND_SHOWN_S,
@@ -93,14 +93,16 @@ def plot_values(visit: Visit, sink: str, stats: StoredStats | None) -> dict[str,
         raise UsageError(f"expected one of these for hours: {', '.join(HOURS)}")
 
     def read(database: BoundedDatabase) -> tuple[int, list[Point]]:
-        for hours in (int(requested_hours),) if requested_hours else DEFAULT_HOURS:
+        ranges = (int(requested_hours),) if requested_hours else DEFAULT_HOURS
+        for hours in ranges:
             if points := read_points(database, sink, hours):
                 return hours, points
         return DEFAULT_HOURS[0], []
 
     # Cache only the plots of all sinks for use in an outage. A URL can name any sink, so the cache would be unbounded.
     panel = visit.panel(read, name=f"points {requested_hours}" if sink == ALL else None)
-    (hours, points), end = panel.value or (DEFAULT_HOURS[0], []), time.time()
+    hours, points = panel.value or (DEFAULT_HOURS[0], [])
+    end = time.time()
     if points and stats and not stats.is_stale:
         for sink_stats in (stats.snapshot.total, *stats.snapshot.sinks):
             if sink_stats.name == sink:
