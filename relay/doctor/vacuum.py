@@ -54,7 +54,8 @@ def holders(
 
 def _server_stats(database: Database) -> ServerStats | None:
     with suppress(ActionRequired, DatabaseTooSlow):
-        if (stats := read_stats(database)) and not stats.is_stale:
+        stats = read_stats(database)
+        if stats and not stats.is_stale:
             return stats.snapshot.server
     return None
 
@@ -110,7 +111,11 @@ def _finding(holder: Holder) -> Finding:
 def _describe(holder: Holder) -> str:
     metadata = {"role": holder.role, "application": holder.application, "database": holder.database}
     labels = [f'{name} "{value}"' for name, value in metadata.items() if value]
-    return ", ".join(filter(None, [*labels, holder.client and f"client {holder.client}", holder.state]))
+    if holder.client:
+        labels.append(f"client {holder.client}")
+    if holder.state:
+        labels.append(holder.state)
+    return ", ".join(labels)
 
 
 def _sql(name: str, **values: Composable) -> str:
