@@ -70,7 +70,7 @@ def classify(send: ObservedSend, alias: str) -> None:
     if callback and callback.follows_commit:
         # A transaction inside the callback does not protect the task, because the process can crash before it begins.
         send.record("after_commit", "callback", callback.registered_at)
-    elif isinstance(tasks := tasks_of(conn), DjangoTasks) and tasks.follows_commit():
+    elif _follows_commit(conn):
         send.record("after_commit")
     elif _has_transaction(conn):
         _at_transaction_end(conn, lambda committed: send.record("in_transaction" if committed else "rolled_back"))
@@ -146,7 +146,10 @@ def _would_join(task: Any, function: Any) -> bool:
     if caller != "celery.contrib.django.task" or task is None or not isinstance(task, task.app.Task):
         return False
     opts_out = function.keywords.get("outbox", getattr(task, "outbox", None)) is False
-    return not opts_out and (bound() or task.app.conf.get("outbox_database") or "default") == "default"
+    if opts_out:
+        return False
+    database = bound() or task.app.conf.get("outbox_database") or "default"
+    return database == "default"
 
 
 def _connections() -> list[Any]:
@@ -163,8 +166,15 @@ def _test_only_depth(conn: Any) -> int:
     return max([(_callers_blocks.get() or {}).get(conn, 0), *test_depths])
 
 
+def _follows_commit(conn: Any) -> bool:
+    tasks = tasks_of(conn)
+    return isinstance(tasks, DjangoTasks) and tasks.follows_commit()
+
+
 def _has_transaction(conn: Any) -> bool:
-    return len(conn.atomic_blocks) > outer_depth if (outer_depth := _test_only_depth(conn)) else is_in_transaction(conn)
+    if outer_depth := _test_only_depth(conn):
+        return len(conn.atomic_blocks) > outer_depth
+    return is_in_transaction(conn)
 
 
 def _at_transaction_end(conn: Any, on_end: Callable[[bool], object]) -> None:

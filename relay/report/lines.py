@@ -34,6 +34,8 @@ class ObservedSend:
     def record(self, outcome: str, reason: str | None = None, callback: Site | None = None) -> None:
         # A single unbuffered append keeps the lines of several processes from interleaving.
         with log_errors(), open(self.path, "ab", buffering=0) as file:
+            sites = (*self.stack, callback) if callback else self.stack
+            is_accepted = reason == "opted_out" or any(site.is_accepted() for site in sites)
             line = {
                 "task": self.task,
                 "site": str(self.stack[0]) if self.stack else "unknown",
@@ -41,7 +43,6 @@ class ObservedSend:
                 "outcome": outcome,
                 "reason": reason,
                 "callback": str(callback) if callback else None,
-                "accepted": reason == "opted_out"
-                or any(site.is_accepted() for site in (*self.stack, callback) if site),
+                "accepted": is_accepted,
             }
             file.write(json.dumps(line).encode() + b"\n")

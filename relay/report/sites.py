@@ -68,7 +68,9 @@ def _application_lines(*, with_overrides: bool) -> Iterator[Site]:
         )
         if module_of(frame).partition(".")[0] not in _LIBRARIES and (with_overrides or not is_override):
             yield Site(frame.f_code.co_filename, frame.f_lineno)
-    if (awaiting := awaiting_line.get()) and not (frame and frame.f_code.co_qualname in _STACK_BOUNDARIES):
+    if frame and frame.f_code.co_qualname in _STACK_BOUNDARIES:
+        return
+    if awaiting := awaiting_line.get():
         yield Site(*awaiting)
 
 

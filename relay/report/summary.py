@@ -104,7 +104,8 @@ def text(sites: list[Line], forbidden: Collection[str]) -> str:
         lines += ["", f"{outcome}: {OUTCOMES[outcome]}"]
         for site in group:
             notes = f"  (on_commit at {site['callback']})" if site["callback"] not in (None, site["site"]) else ""
-            notes += "  (accepted)" if site["accepted"] else ""
+            if site["accepted"]:
+                notes += "  (accepted)"
             lines.append(f"  {site['site']}  {site['task']}  {site['count']}x{notes}")
             lines += [f"      from {' < '.join(caller['lines'])}  {caller['count']}x" for caller in site["callers"]]
         if change:
