@@ -52,7 +52,8 @@ class LogWriter:
                 self._has_thread = True
             self._lines.append(line)
             self._bytes += len(line)
-            number = self._accepted = self._accepted + 1
+            number = self._accepted + 1
+            self._accepted = number
             self._changed.notify_all()
             if not self._is_stalled:
                 self._is_stalled = not self._changed.wait_for(lambda: self._written >= number, WAIT_S)
@@ -69,11 +70,14 @@ class LogWriter:
             with self._changed:
                 self._bytes -= len(self._lines.popleft())
                 self._written += 1
-                self.dropped += not is_written
+                if not is_written:
+                    self.dropped += 1
                 self._changed.notify_all()
                 if self._lines:
                     continue
-                dropped_lines, self._unreported, self._is_stalled = self._unreported, 0, False
+                dropped_lines = self._unreported
+                self._unreported = 0
+                self._is_stalled = False
             if dropped_lines:
                 # The callback writes a log line and waits for this thread, so it must run in another thread.
                 threading.Thread(target=self.on_dropped, args=(dropped_lines,), name="log report", daemon=True).start()

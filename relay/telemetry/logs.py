@@ -94,7 +94,8 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
         root.handlers.clear()
         root.setLevel(logging.WARNING)
     if not root.handlers:
-        root.addHandler(fallback := new_handler(["code"]))
+        fallback = new_handler(["code"])
+        root.addHandler(fallback)
         fallback.name = RELAY_HANDLER
         fallback.addFilter(_is_not_printed)
     for package in ("relay", "sinks"):
@@ -131,13 +132,13 @@ def log_settlement(sink: str, settlement: Settlement, destinations: Destinations
                 sink=sink,
                 **destinations.for_log(name, finding.reason),
             )
-    for row in settlement.arrived[:1]:
+    if settlement.arrived:
         log.info(
             "messages were already delivered, and are not sent again",
             code="messages_arrived_before",
             sink=sink,
             count=len(settlement.arrived),
-            first_id=row.id,
+            first_id=settlement.arrived[0].id,
         )
     log_failed(sink, [(failure.row.id, failure.row.kind, failure.reason) for failure in settlement.failed()])
 
@@ -146,8 +147,10 @@ def log_failed(sink: str, failed: Sequence[tuple[int | None, str, str]]) -> None
     """Log one line for each kind and reason. Each failure is its message's id, if it has one, its kind and a reason."""
     groups: defaultdict[tuple[str | None, str], list[int | None]] = defaultdict(list)
     for row_id, kind, reason in failed:
-        has_own_line = (kind, reason) in groups or len(groups) < MOST_FAILURE_LINES - 1
-        groups[(kind, reason) if has_own_line else (None, "other kinds or reasons")].append(row_id)
+        if (kind, reason) in groups or len(groups) < MOST_FAILURE_LINES - 1:
+            groups[kind, reason].append(row_id)
+        else:
+            groups[None, "other kinds or reasons"].append(row_id)
     for group, ids in groups.items():
         fields = {"sink": sink, "kind": group[0], "count": len(ids), "first_id": ids[0], "reason": group[1]}
         log.info("messages failed", code="messages_failed", **fields)

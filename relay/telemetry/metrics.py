@@ -168,7 +168,9 @@ class Metrics:
         self.steps.add(sink, sends=len(calls), send_s=sum(call.ended - call.started for call in calls))
         tried = sum(len(call.messages) for call in calls)
         self.steps.add(sink, tried=tried, failed=sum(call.failures for call in calls))
-        for call in calls if type(self.traces) is not Traces else ():
+        if type(self.traces) is Traces:  # The base class records no spans.
+            return
+        for call in calls:
             seconds = call.ended - call.started
             ago = time.monotonic() - call.ended
             call.origin.context.copy().run(self.traces.step, "send", seconds, ago)

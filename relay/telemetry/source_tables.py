@@ -63,11 +63,13 @@ class Polling(BaseModel):
             return "Polls pass over the first row: it is locked or skipped, or waits for other jobs"
         if self.cause is None:
             return "No batch has finished recently"
-        busy_text = (
-            f"{min(self.busy_fraction, 1):.0%} of the time" + ", including the table's triggers" * self.runs_triggers
-        )
-        index = ". The table lacks an index, which relay doctor prints" * self.lacks_index
-        return f"Relays move {self.rows_per_second:,.1f} rows per second, which takes {busy_text}{index}"
+        busy_text = f"{min(self.busy_fraction, 1):.0%} of the time"
+        text = f"Relays move {self.rows_per_second:,.1f} rows per second, which takes {busy_text}"
+        if self.runs_triggers:
+            text += ", including the table's triggers"
+        if self.lacks_index:
+            text += ". The table lacks an index, which relay doctor prints"
+        return text
 
 
 class SourceTable(BaseModel):
@@ -118,7 +120,9 @@ class SourceTable(BaseModel):
 
     @property
     def state(self) -> str:
-        return "stopped" if self.problem else "paused" if self.is_paused else "feeding"
+        if self.problem:
+            return "stopped"
+        return "paused" if self.is_paused else "feeding"
 
     @property
     def fed_by(self) -> str:
@@ -150,15 +154,21 @@ class SourceTable(BaseModel):
         """The number of due rows, marked if it is capped or stale."""
         if self.backlog is None:
             return "unknown"
-        count_age = f" (counted {self.count_age_seconds:,.0f} seconds ago)" if self.is_stale else ""
-        return f"{'at least ' * self.is_capped}{counted(self.backlog, 'row')}{count_age}"
+        text = counted(self.backlog, "row")
+        if self.is_capped:
+            text = f"at least {text}"
+        if self.is_stale:
+            text += f" (counted {self.count_age_seconds:,.0f} seconds ago)"
+        return text
 
     @property
     def excluded_text(self) -> str:
         """A description of `excluded_rows`; empty if there are none."""
-        counts = self.excluded_rows or {}
+        counts = self.excluded_rows
+        if not counts:
+            return ""
         reasons = "; ".join(f"{reason}: {count:,}" for reason, count in counts.items())
-        return reasons and f"{counted(sum(counts.values()), 'row')} neither done nor waiting ({reasons})"
+        return f"{counted(sum(counts.values()), 'row')} neither done nor waiting ({reasons})"
 
     def lacks_workers(self, max_age: float) -> bool:
         """Return whether the returned rows are late, and have not moved in the last `max_age` seconds either."""
@@ -200,25 +210,32 @@ class TotalBacklog(BaseModel):
         """Return the sink's total backlog, or None if no adopted table can feed the sink."""
         feeding_tables = [table for table in tables if table.adoption and (is_only_sink or table.sink in (sink, None))]
         # A cut-over with a share of 0 has no count, and no rows for the sink.
-        if not (
-            feeding_tables := [table for table in feeding_tables if table.backlog is not None or not table.is_paused]
-        ):
+        feeding_tables = [table for table in feeding_tables if table.backlog is not None or not table.is_paused]
+        if not feeding_tables:
             return None
         backlogged_tables = [table for table in feeding_tables if table.backlog != 0]
         # The rows of an adoption that uses routes have no sink yet, unless there is only one.
         sink_tables = [table for table in backlogged_tables if table.backlog and (table.sink or is_only_sink)]
+        is_minimum = sink_tables != backlogged_tables or any(table.is_capped for table in sink_tables)
+        oldest_row_seconds = max((table.oldest_seconds or 0.0 for table in sink_tables), default=0.0)
+        largest_table = max(sink_tables, key=lambda table: table.backlog or 0, default=None)
         return cls(
             rows=sum(table.backlog or 0 for table in sink_tables),
             messages=messages,
-            is_minimum=sink_tables != backlogged_tables or any(table.is_capped for table in sink_tables),
+            is_minimum=is_minimum,
             is_stale=any(table.is_stale for table in feeding_tables),
-            oldest_row_seconds=max((table.oldest_seconds or 0.0 for table in sink_tables), default=0.0),
-            polling=max(sink_tables, key=lambda table: table.backlog or 0).polling if sink_tables else None,
+            oldest_row_seconds=oldest_row_seconds,
+            polling=largest_table.polling if largest_table else None,
         )
 
     @property
     def size_text(self) -> str:
-        return f"{'at least ' * self.is_minimum}{self.rows + self.messages:,}{' (out of date)' * self.is_stale}"
+        text = f"{self.rows + self.messages:,}"
+        if self.is_minimum:
+            text = f"at least {text}"
+        if self.is_stale:
+            text += " (out of date)"
+        return text
 
     @property
     def text(self) -> str:
@@ -252,10 +269,11 @@ def read_triggered(database: Database) -> Iterator[SourceTable]:
             problem = "its trigger does not fire at each insert; enable it, also on each partition"
         else:
             problem = wrong_columns
-        # A trigger writes each row into the outbox at once.
-        yield (
-            SourceTable(name=name, problem=problem) if problem else SourceTable(name=name, backlog=0, oldest_seconds=0)
-        )
+        if problem:
+            yield SourceTable(name=name, problem=problem)
+        else:
+            # A trigger writes each row into the outbox at once.
+            yield SourceTable(name=name, backlog=0, oldest_seconds=0)
 
 
 def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: bool, reports_json: str) -> SourceTable:

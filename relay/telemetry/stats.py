@@ -286,7 +286,8 @@ def read_stats(database: Database) -> StoredStats | None:
 def read_bottlenecks(database: Database) -> dict[str, Bottleneck]:
     """Return the bottleneck of each sink that is behind; none if the stats are stale, or hidden from this role."""
     with suppress(ActionRequired):
-        if (stats := read_stats(database)) and not stats.is_stale:
+        stats = read_stats(database)
+        if stats and not stats.is_stale:
             return {sink.name: sink.bottleneck for sink in stats.snapshot.sinks if sink.bottleneck}
     return {}
 

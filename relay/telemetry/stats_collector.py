@@ -198,6 +198,7 @@ class StatsCollector:
         ((stored_at,),) = self._database.query(
             statement("telemetry/stats/store"), {"worker": self._worker, "exported": self._exported, **params}
         )
+        # One statement, because `current` reads both in another thread.
         self._latest_stats, self._collected_at = StoredStats(stored_at, 0.0, self._worker, snapshot), time.monotonic()
         return snapshot
 
@@ -208,11 +209,12 @@ class StatsCollector:
         }
         # Advance the baseline even if the insert fails. Counts that are stored late or twice would look like a burst.
         self._stored_counters = totals
-        if rows := [
+        rows = [
             {"sink": sink, **increase.to_row()}
             for sink, increase in increases.items()
             if increase.delivered or increase.failed
-        ]:
+        ]
+        if rows:
             self._active_database.run(
                 statement("telemetry/stats/add_counters"), {"worker": self._worker, "tallies": json.dumps(rows)}
             )
@@ -224,7 +226,8 @@ class StatsCollector:
 
     def _log_bottlenecks(self, snapshot: Snapshot) -> None:
         for sink in snapshot.sinks:
-            if (bottleneck := sink.bottleneck) is None or not bottleneck.sizes:
+            bottleneck = sink.bottleneck
+            if bottleneck is None or not bottleneck.sizes:
                 continue
             # When a backlog has just appeared, the relays' measurements take a few seconds to arrive.
             if bottleneck.cause == "unknown" and bottleneck.sizes[-1][0] - bottleneck.sizes[0][0] < UNEXPLAINED_S:
@@ -280,7 +283,8 @@ class SnapshotBuilder:
             del self._sinks[UNKNOWN]
         total = self._total(unrouted)
         self._add_rates(total)
-        features = Present(*(self._rows("present") or [()])[0])
+        feature_rows = self._rows("present")
+        features = Present(*feature_rows[0]) if feature_rows else Present()
         source_tables = self._read_part("source_tables", lambda: self._source_tables(features)) or []
         configured_sinks = [sink for sink in self._sinks.values() if sink.name != UNKNOWN]
         for sink in (*configured_sinks, total):
@@ -289,20 +293,25 @@ class SnapshotBuilder:
         if diagnose:
             self._read_part("bottlenecks", lambda: self._add_bottlenecks(diagnose))
         ((holds, oldest_hold_seconds),) = self._rows("holds") or [(None, None)]
-        ((rewound_at,),) = (self._rows("rewinds") or [(None,)]) if features.rewinds else [(0.0,)]
+        rewound_at: float | None = 0.0
+        if features.rewinds:
+            ((rewound_at,),) = self._rows("rewinds") or [(None,)]
+        destinations = self._read_part("destinations", self._destinations) or []
+        ramps = self._read_part("ramps", self._ramps) if features.cutovers else None
+        tables = [TableStats(*row) for row in self._rows("tables") or ()]
         return Snapshot(
             sinks=list(self._sinks.values()),
             total=total,
             unrouted=unrouted.due + unrouted.waiting,
             without_route=unrouted,
-            destinations=self._read_part("destinations", self._destinations) or [],
+            destinations=destinations,
             destination_limit=MAX_ROWS,
             holds=holds,
             oldest_hold_seconds=oldest_hold_seconds,
             rewound_at=rewound_at,
-            ramps=(self._read_part("ramps", self._ramps) or []) if features.cutovers else [],
+            ramps=ramps or [],
             source_tables=source_tables,
-            tables=[TableStats(*row) for row in self._rows("tables") or ()],
+            tables=tables,
             server=self._read_part("server", self._server),
             problems=self._problems,
             seconds=time.monotonic() - started,
@@ -327,12 +336,13 @@ class SnapshotBuilder:
         open_since = {sink.name: sink.circuit_since for sink in self._previous.snapshot.sinks} if self._previous else {}
         rows = self._database.query(statement("telemetry/stats/sinks"), dict(self._floors))
         for name, paused, paused_seconds, circuit, relays, working_relays, claimed, destinations, now in rows:
+            since = open_since.get(name) or now
             self._sinks[name] = SinkStats(
                 name=name,
-                paused=paused and paused[:MAX_TEXT_LENGTH],
+                paused=None if paused is None else paused[:MAX_TEXT_LENGTH],
                 paused_seconds=paused_seconds,
-                circuit=circuit and circuit[:MAX_TEXT_LENGTH],
-                circuit_since=None if circuit is None else open_since.get(name) or now,
+                circuit=None if circuit is None else circuit[:MAX_TEXT_LENGTH],
+                circuit_since=None if circuit is None else since,
                 relays=relays,
                 working_relays=working_relays,
                 claimed=claimed,
@@ -356,9 +366,11 @@ class SnapshotBuilder:
         if oldest is None:
             for name in self._sinks:
                 self._inexact[name].add("oldest_due_seconds")
-        if any(self._inexact.values()) and not self._estimate() and (not was_counted or oldest is None):
-            # Zeros would look like an empty queue.
-            raise DatabaseTooSlow(f"neither counted nor estimated: {self._problems['estimates']}")
+        if any(self._inexact.values()):
+            was_estimated = self._estimate()
+            if not was_estimated and (not was_counted or oldest is None):
+                # Zeros would look like an empty queue.
+                raise DatabaseTooSlow(f"neither counted nor estimated: {self._problems['estimates']}")
         for name, sink in self._sinks.items():
             for field, number in self._numbers[name].items():
                 setattr(sink, field, number)
@@ -377,7 +389,7 @@ class SnapshotBuilder:
         # `keyed` is capped, so they are then counted key by key.
         if rows and any(state == "keyed" and number == max_rows for _, state, number in rows):
             key_rows = self._rows("counts", states=["keys"], most=[max_rows])
-            rows = key_rows and rows + key_rows
+            rows = (rows + key_rows) if key_rows else key_rows
         if rows is None:
             return False
         counts_by_sink: defaultdict[str, Counter[str]] = defaultdict(Counter)
@@ -425,7 +437,10 @@ class SnapshotBuilder:
             sink.due += source.lag or 0
             sink.oldest_due_seconds = max(sink.oldest_due_seconds, source.oldest_seconds or 0.0)
             unknown_fields = {"due", "oldest_due_seconds"} if source.lag is None else set()
-            sink.inexact = sorted({*sink.inexact, *unknown_fields, *["oldest_due_seconds"] * source.is_age_estimated})
+            inexact_fields = {*sink.inexact, *unknown_fields}
+            if source.is_age_estimated:
+                inexact_fields.add("oldest_due_seconds")
+            sink.inexact = sorted(inexact_fields)
             sink.estimated = bool(sink.inexact)
             sink.uncounted = sorted(field for field in {*sink.uncounted, *unknown_fields} if not getattr(sink, field))
 
@@ -451,8 +466,10 @@ class SnapshotBuilder:
         with_total: Mapping[str, Counters] = {**by_sink, ALL: reduce(Counters.plus, by_sink.values(), Counters())}
         for sink in (*self._sinks.values(), total):
             counters = with_total.get(sink.name, Counters())
-            sink.delivered, sink.failed = counters.delivered / RATE_PERIOD_S, counters.failed / RATE_PERIOD_S
-            sink.latency_p50, sink.latency_p99 = counters.latency(0.5), counters.latency(0.99)
+            sink.delivered = counters.delivered / RATE_PERIOD_S
+            sink.failed = counters.failed / RATE_PERIOD_S
+            sink.latency_p50 = counters.latency(0.5)
+            sink.latency_p99 = counters.latency(0.99)
 
     def _add_bottlenecks(self, diagnose: Diagnose) -> None:
         for sink in self._sinks.values():
@@ -470,8 +487,12 @@ class SnapshotBuilder:
         return [(name, state, checks) for name, _, state, _, checks in rows]
 
     def _source_tables(self, features: Present) -> list[SourceTable]:
-        captured_tables = read_triggered(self._database) if features.triggers else ()
-        return [*captured_tables, *(read_adopted(self._database) if features.adoptions else ())]
+        tables: list[SourceTable] = []
+        if features.triggers:
+            tables += read_triggered(self._database)
+        if features.adoptions:
+            tables += read_adopted(self._database)
+        return tables
 
     def _server(self) -> ServerStats:
         previous_stats = self._previous.snapshot.server if self._previous else None
