@@ -84,9 +84,12 @@ def overdue(sessions: Iterable[tuple[Holder, float]], rules: Sequence[Rule], dat
 def _applies(rule: Rule, session: Holder, database: str) -> bool:
     # This includes "idle in transaction (aborted)", which still holds vacuum back after an error in a savepoint.
     state = "idle in transaction" if str(session.state).startswith("idle") else "active"
-    return (
-        matches(rule.role, session.role or "")
-        and matches(rule.application, session.application or "")
-        and rule.state in ("any", state)
-        and (matches(rule.database, session.database or "") if rule.database else session.database == database)
-    )
+    if not matches(rule.role, session.role or ""):
+        return False
+    if not matches(rule.application, session.application or ""):
+        return False
+    if rule.state not in ("any", state):
+        return False
+    if rule.database:
+        return matches(rule.database, session.database or "")
+    return session.database == database

@@ -64,7 +64,8 @@ def end_session(primary: Database, server: Database, offender: Overdue) -> bool:
             raise AuditedAlready from None
         sql = statement("watchdog/watchdog/end_session")
         params = _termination_params(offender)
-        ended = (conn.execute(sql, params).fetchall() if server is primary else server.query(sql, params)) == [(True,)]
+        rows = conn.execute(sql, params).fetchall() if server is primary else server.query(sql, params)
+        ended = rows == [(True,)]
         if not ended:
             raise psycopg.Rollback
         # Log before the commit, because the session has ended even if the commit fails.
