@@ -92,7 +92,10 @@ def _without_lines(name: str, unused_markers: tuple[str, ...]) -> str:
 
 
 def _id_texts(call: SqlCall, result_rows: Rows) -> list[str | None]:
-    return ([row[0] for row in result_rows] or [None]) if call.returns_rows else call.params["message_id"]
+    if call.returns_rows:
+        return [row[0] for row in result_rows] or [None]
+    message_ids: list[str | None] = call.params["message_id"]
+    return message_ids
 
 
 async def _await_and_convert(execution: Awaitable[list[Rows]], convert: Callable[[list[Rows]], Any]) -> Any:

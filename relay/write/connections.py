@@ -68,8 +68,10 @@ def run(
     if asynchronous is not None and asynchronous != is_async:
         expected_type = "an asynchronous connection" if asynchronous else "a connection that is not asynchronous"
         raise UsageError(f"expected {expected_type}, got {_type_name(conn)}")
-    if is_async and needs_transaction and (transaction := _open_transaction(conn)):
-        return _run_in_transaction(transaction, conn, driver, calls)
+    if is_async and needs_transaction:
+        transaction = _open_transaction(conn)
+        if transaction:
+            return _run_in_transaction(transaction, conn, driver, calls)
     return driver(conn, calls, needs_transaction)
 
 
@@ -170,7 +172,7 @@ def _open_transaction(conn: Any) -> object:
     driver = _driver(conn)
     if driver is _sqlalchemy_async:
         sync_conn = conn.sync_session if hasattr(conn, "sync_session") else conn.sync_connection
-        return sync_conn and sync_conn.get_transaction()
+        return sync_conn.get_transaction() if sync_conn else None
     # Other connections begin no transaction implicitly, so their driver functions notice when a transaction has ended.
     return driver is _psycopg_async and not conn.autocommit and conn.info.transaction_status != _IDLE
 

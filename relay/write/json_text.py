@@ -127,7 +127,8 @@ def _scan(text: str, keys: list[Any]) -> None:
         position = skip("", position + 1)
         index = 0
         while not text.startswith(closing, position):
-            position = skip(",", position) if index else position
+            if index:
+                position = skip(",", position)
             keys.append([index])
             if closing == "}":
                 skip('"', position)
@@ -135,7 +136,7 @@ def _scan(text: str, keys: list[Any]) -> None:
                 check_text(keys[-1], "")
                 position = skip(":", skip("", position))
             position = scan_value(position)
-            index = index + 1
+            index += 1
             keys.pop()
         return skip(closing, position)
 

@@ -49,7 +49,8 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
         if not event.contains(session, "before_commit", _refuse_split_commit):
             # The caller may itself be a `before_commit` listener. Copy the listeners, because they must not change
             # while SQLAlchemy iterates over them.
-            if (dispatch := session.dispatch.before_commit).listeners:
+            dispatch = session.dispatch.before_commit
+            if dispatch.listeners:
                 dispatch.listeners = dispatch.listeners.copy()
             event.listen(session, "before_commit", _refuse_split_commit)
     return conn
@@ -64,7 +65,8 @@ def mark_changed(conn: Any) -> None:
     with private_api("zope.sqlalchemy"):
         references = zope._SESSION_STATE.keyrefs()
     for reference in references:
-        if (session := reference()) is not None and conn in _connections(session):
+        session = reference()
+        if session is not None and conn in _connections(session):
             zope.mark_changed(session)
 
 
@@ -135,7 +137,8 @@ def _pending_connections(session: Any) -> set[Any]:
 @contextmanager
 def _as_in_flush(session: Any) -> Iterator[None]:
     """Make the session appear to be flushing, so that a custom `get_bind` returns its engine for writes."""
-    was_flushing, session._flushing = session._flushing, True
+    was_flushing = session._flushing
+    session._flushing = True
     try:
         yield
     finally:
