@@ -12,8 +12,9 @@ from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
 INTERVAL_S = 30.0
+"""Seconds between two comparisons."""
 DRIFTING_INTERVAL_S = 5.0
-"""Seconds between two comparisons. The shorter interval applies while there is a difference."""
+"""The shorter interval that applies while there is a difference."""
 LOG_INTERVAL_S = 600.0
 
 
@@ -42,10 +43,8 @@ class DriftWatch(MaintenanceJob):
         if drift_text and (drift_text != self._last_drift_text or self._log_timer.is_due()):
             log.warning("configuration is not in effect", code="config_not_applied", reason=drift_text)
             self._log_timer.restart()
-        self._compared_settings, self._last_drift_text, self.report = (
-            settings,
-            drift_text,
-            drift.model_dump(exclude_defaults=True),
-        )
+        self.report = drift.model_dump(exclude_defaults=True)
+        self._compared_settings = settings
+        self._last_drift_text = drift_text
         self._timer.restart(DRIFTING_INTERVAL_S if drift_text else INTERVAL_S)
         return Result()

@@ -109,13 +109,12 @@ class Health:
         if group is None:
             if outage := self.outage():
                 return SinkHealth("database", outage)
-            if (trial := sink.import_trial) and trial.reason:
+            trial = sink.import_trial
+            if trial and trial.reason:
                 return SinkHealth("unavailable", trial.reason)
-            return (
-                SinkHealth("not served", sink.unfit_reason)
-                if sink.unfit_reason
-                else SinkHealth("waiting", sink.wait_reason or STARTING)
-            )
+            if sink.unfit_reason:
+                return SinkHealth("not served", sink.unfit_reason)
+            return SinkHealth("waiting", sink.wait_reason or STARTING)
         errors = [worker.engine.database_error for worker in group.workers]
         if all(errors):
             return SinkHealth("database", errors[0])

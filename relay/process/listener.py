@@ -49,8 +49,9 @@ POLL_FOR_S = 1.0
 second.
 """
 POLL_INTERVAL_S = 0.005
+"""The shortest pause between these polls, in seconds."""
 POLL_SHARE = 0.1
-"""The shortest pause between these polls in seconds, and the largest fraction of the time that they may take."""
+"""The largest fraction of the time that these polls may take."""
 FLOOD_NOTIFICATIONS = 50_000
 """The number of notifications between two probes that counts as a flood. The writers' budget allows far fewer."""
 FLOOD_PAUSE_S = 10.0
@@ -89,10 +90,10 @@ class WakeUps:
     def wait(self) -> bool:
         """Wait until the pause is over, or the last wake-up has led to a claim. Return whether there was any wait."""
         has_waited = False
-        while (
-            self._claims() == self._claims_at_wake_up
-            and (remaining_s := self._woken_at + self._gap() - time.monotonic()) > 0
-        ):
+        while self._claims() == self._claims_at_wake_up:
+            remaining_s = self._woken_at + self._gap() - time.monotonic()
+            if remaining_s <= 0:
+                break
             has_waited = True
             if self._shutdown.wait(min(remaining_s, CLAIM_CHECK_INTERVAL_S)):
                 break
@@ -232,9 +233,10 @@ class Listener:
             if sinks := self._receive(conn, wait_s):
                 if self._wake_ups.wait():
                     # Combine all notifications that arrived during the pause into one wake-up.
-                    while (more_sinks := self._receive(conn, 0.0)) and time.monotonic() < deadline:
+                    while more_sinks := self._receive(conn, 0.0):
                         sinks |= more_sinks
-                    sinks |= more_sinks
+                        if time.monotonic() >= deadline:
+                            break
                 self._wake_ups.now(sinks)
         return False
 

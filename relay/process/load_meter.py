@@ -60,7 +60,8 @@ class LoadMeter(MaintenanceJob):
         if len(history) < MIN_READINGS or group is None or settings is None:
             return None
         readings = history[-READINGS:]
-        first_reading, last_reading = readings[0], readings[-1]
+        first_reading = readings[0]
+        last_reading = readings[-1]
         if not last_reading.slots and any(worker.engine.has_claims for worker in group.workers):
             # A batch counts only when it ends, so the period must include the end of a batch.
             earlier_readings = (

@@ -59,7 +59,8 @@ class Supervision(MaintenanceJob):
         self._registrar = registrar
 
     def run(self) -> Result:
-        self._supervisor.reconcile(self._registrar.register, self._poll.answer and self._poll.answer.sinks)
+        answer = self._poll.answer
+        self._supervisor.reconcile(self._registrar.register, answer.sinks if answer else None)
         return Result()
 
 
@@ -96,7 +97,9 @@ class Maintenance:
         probes = DestinationProbes(
             database, lambda: {name: shared.destinations for name, shared in list(context.sinks.items())}
         )
-        self._next_due = NextDue(database, probes, lambda: poll.answer and poll.answer.next_due, context.floors)
+        self._next_due = NextDue(
+            database, probes, lambda: poll.answer.next_due if poll.answer else None, context.floors
+        )
         jobs: Sequence[MaintenanceJob] = (
             poll,
             ReplicaIdentity(database),
@@ -177,11 +180,10 @@ class Maintenance:
         # Measure the wait from the last poll, unless the next poll is overdue. Otherwise, rounds without a poll would
         # postpone the next poll.
         max_wait_s = MAX_WAIT_S * random.uniform(0.8, 1.0)
-        if (
-            self._poll.polled_at < round_started_at
-            and (since_poll := time.monotonic() - self._poll.polled_at) < max_wait_s
-        ):
-            max_wait_s -= since_poll
+        if self._poll.polled_at < round_started_at:
+            since_poll_s = time.monotonic() - self._poll.polled_at
+            if since_poll_s < max_wait_s:
+                max_wait_s -= since_poll_s
         return max_wait_s if next_due_s is None else min(max(next_due_s, self._min_wait_s), max_wait_s)
 
     def _run_if_due(self, timed_job: TimedJob) -> Result:

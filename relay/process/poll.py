@@ -65,7 +65,8 @@ class Poll(MaintenanceJob):
             # start.
             self._is_first_run = False
             return Result(next_run_s=0)
-        self.polled_at, waits = time.monotonic(), self._watches.waits()
+        self.polled_at = time.monotonic()
+        waits = self._watches.waits()
         params = {"worker": self._relay, "sinks": list(waits), "waits": list(waits.values())}
         try:
             self._floors.connect()
@@ -75,7 +76,9 @@ class Poll(MaintenanceJob):
             raise
         busy_jobs, ready_sinks, covered_sinks, sinks, next_due_s, destinations, due_from, *columns = row
         last_id, _, claims, running_xids, _, now = columns
-        has_work = bool(last_id != self._last_id or ready_sinks or claims or busy_jobs or (next_due_s or math.inf) < 1)
+        has_new_ids = last_id != self._last_id
+        is_due_soon = (next_due_s or math.inf) < 1
+        has_work = bool(has_new_ids or ready_sinks or claims or busy_jobs or is_due_soon)
         self._floors.follow(last_id, now, has_work=has_work)
         if last_id < self._last_id:
             # The id sequence was set back. Wake the workers, so that a claim resets the watermarks. Once new ids have

@@ -133,7 +133,8 @@ class Parent:
     def lost_child(self, *, drain: bool) -> bool:
         """Return whether a child has ended, and log that. With `drain`, exit code 0 does not count."""
         for child in self.children:
-            if (code := child.poll()) or (code == 0 and not drain):
+            code = child.poll()
+            if code or (code == 0 and not drain):
                 log.warning("a process has ended, so all stop", code="process_ended", child=child.pid, exit_code=code)
                 return True
         return False

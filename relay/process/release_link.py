@@ -12,8 +12,9 @@ from pathlib import Path
 from sinks.basics.start_folder import START_FOLDER
 
 MAX_LEVELS = 3
+"""The number of parent directories that are searched for a link."""
 MAX_ENTRIES = 200
-"""The limits of the search for a link: the number of parent directories, and the number of entries per directory."""
+"""The number of entries that are searched in each directory."""
 
 
 class ReleaseLink:
@@ -28,13 +29,17 @@ class ReleaseLink:
         self._link_path: str | None = None
         self._paths: list[Path] = []
         with suppress(OSError):
-            working_dir, shell_path = Path.cwd(), os.environ.get("PWD", "")
-            if os.path.isabs(shell_path) and Path(shell_path) != working_dir == Path(os.path.realpath(shell_path)):
-                self._link_path, self._paths = shell_path, [Path(shell_path)]
+            working_dir = Path.cwd()
+            shell_path = os.environ.get("PWD", "")
+            is_other_path = os.path.isabs(shell_path) and Path(shell_path) != working_dir
+            if is_other_path and Path(os.path.realpath(shell_path)) == working_dir:
+                self._link_path = shell_path
+                self._paths = [Path(shell_path)]
                 return
             for parent in working_dir.parents[:MAX_LEVELS]:
                 for link in filter(Path.is_symlink, islice(parent.iterdir(), MAX_ENTRIES)):
-                    if working_dir.is_relative_to(target := os.path.realpath(link)):
+                    target = os.path.realpath(link)
+                    if working_dir.is_relative_to(target):
                         self._paths.append(link / working_dir.relative_to(target))
 
     def follow(self) -> None:

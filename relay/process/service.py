@@ -44,7 +44,7 @@ from relay.process.maintenance import Maintenance
 from relay.process.memory import warn_of_small_container
 from relay.process.parent_shell import warn_of_parent_shell
 from relay.process.processes import ABORT_SIGNAL, EXIT_TIMEOUT_S, STOP_SIGNALS, Parent, ParentLink, Report
-from relay.process.registration import Registrar
+from relay.process.registration import Registrar, SinkRegistration
 from relay.process.sink_health import sink_health
 from relay.process.stop_plan import StopPlan, plan_stop
 from relay.process.supervisor import Supervisor
@@ -247,7 +247,12 @@ class Service:
             self._parent.forward(signal.SIGHUP)
 
     def _on_signal(self, signum: int, _frame: FrameType | None) -> None:
-        duplicate_window_s = math.inf if self._parent_link else DUPLICATE_SIGNAL_S if WATCHER.longest_cleanup_s else 0.0
+        if self._parent_link:
+            duplicate_window_s = math.inf
+        elif WATCHER.longest_cleanup_s:
+            duplicate_window_s = DUPLICATE_SIGNAL_S
+        else:
+            duplicate_window_s = 0.0
         if signum != ABORT_SIGNAL and 0 <= time.monotonic() - self._signalled_at < duplicate_window_s:
             self._signals.put(None)
             return
@@ -282,16 +287,16 @@ class Service:
         log.info("relay started", code="relay_started", worker=self._context.relay_name)
         for warning in self._context.settings.sources.warnings:
             log.warning("configuration has a deprecated or doubtful key", code="config_deprecated", reason=warning)
-        for finding in () if self._parent_link else examine_jobs(self._context.settings, with_project=False):
-            log.warning(
-                "jobs will not run as written",
-                code="job_check_failed",
-                check=finding.kind.code,
-                reason=describe(finding),
-            )
         context = self._context
         supervisor = self._supervisor
         if not self._parent_link:
+            for finding in examine_jobs(context.settings, with_project=False):
+                log.warning(
+                    "jobs will not run as written",
+                    code="job_check_failed",
+                    check=finding.kind.code,
+                    reason=describe(finding),
+                )
             warn_of_small_container(context.settings, self._only, 1 + len(self._parent.children))
         if not (self._parent_link or self._drain or self._had_terminal):
             warn_of_parent_shell(os.getppid())
@@ -308,14 +313,18 @@ class Service:
         self._start_thread("heartbeat", heartbeat.run)
         drift = DriftWatch(context, supervisor)
         meter = LoadMeter(context, supervisor)
+
+        def sink_registrations() -> dict[str, SinkRegistration]:
+            return {
+                name: entry._replace(load=meter.reports.get(name), drift=drift.report if position == 0 else None)
+                for position, (name, entry) in enumerate(supervisor.registrations().items())
+            }
+
         registrar = Registrar(
             context,
             self._database,
             self._adoptions,
-            sinks=lambda: {
-                name: entry._replace(load=meter.reports.get(name), drift=None if position else drift.report)
-                for position, (name, entry) in enumerate(supervisor.registrations().items())
-            },
+            sinks=sink_registrations,
             watches=lambda: self._watches.update(can_listen=self._can_listen()),
             wake=self._wake,
             channel=self._listener.channel if self._listener else None,
@@ -354,7 +363,8 @@ class Service:
         gc_timer = Interval(FULL_COLLECTION_INTERVAL_S)
         while not (self._is_drained or self._wait_for_signal(0.1) or self._parent.lost_child(drain=self._drain)):
             MAIN_THREAD.run_pending()
-            if MAIN_THREAD.has_application and (library := patching_library()):
+            library = patching_library() if MAIN_THREAD.has_application else None
+            if library:
                 _exit_for_patches(library)
             if gc_timer.fire():
                 gc.collect()
@@ -398,7 +408,8 @@ class Service:
         if not WATCHER.runs:
             _wait_until(wait_for_hooks, deadlines.exit)
         self._context.metrics.traces.close()
-        self._parent.wait((deadlines.kill + cleanup_s if cleanup_s else deadlines.abandon_sends) + EXIT_TIMEOUT_S)
+        children_done_at = deadlines.kill + cleanup_s if cleanup_s else deadlines.abandon_sends
+        self._parent.wait(children_done_at + EXIT_TIMEOUT_S)
         log.info("relay stopped", code="relay_stopped", delivered=self._context.metrics.delivered())
 
     def _end_work(self, deadlines: StopPlan) -> bool:

@@ -69,7 +69,9 @@ class Sleep:
 
     def take_over(self) -> None:
         """Stop standing by. The worker polls for a moment, because writers may not yet know that they should notify."""
-        self.watch, self._unnotified_work_at = WatchMode.LISTENS, time.monotonic()
+        now = time.monotonic()  # Read the clock first, so that the worker's thread sees both changes at once.
+        self.watch = WatchMode.LISTENS
+        self._unnotified_work_at = now
         self.wake(notified=False)
 
     def interrupt(self) -> None:

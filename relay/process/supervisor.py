@@ -111,7 +111,9 @@ class SinkState:
         """
         try:
             sink = settings.sink_class(settings.config)
-            self.settings, self.destination, self.config_error = settings, sink.fingerprint(), None
+            self.destination = sink.fingerprint()  # This may raise, so it comes before the other changes.
+            self.settings = settings
+            self.config_error = None
             self.is_fifo = (
                 isinstance(sink, Concurrent)
                 and not sink.takes_calls
@@ -137,7 +139,8 @@ class SinkState:
 
     def fail(self, error: Exception) -> None:
         """Drop the settings, and set `config_error` to this error of the sink's class, with passwords masked."""
-        self.settings, self.config_error = None, mask_url(f"{type(error).__name__}: {error}")
+        self.config_error = mask_url(f"{type(error).__name__}: {error}")
+        self.settings = None
 
     def registration(self, sent_at: float | None = None) -> SinkRegistration:
         """Return the sink's entry in the relay's registration. `sent_at` comes from the sink's `SourceObserver`."""
@@ -306,10 +309,8 @@ class Supervisor:
         if self._stored_sinks is None:
             return False
         service = self._settings.service
-        before, after = (
-            {name: sink.shards for name, sink in sinks.items() if sink.service == service}
-            for sinks in (self._stored_sinks, stored_sinks)
-        )
+        before = {name: sink.shards for name, sink in self._stored_sinks.items() if sink.service == service}
+        after = {name: sink.shards for name, sink in stored_sinks.items() if sink.service == service}
         return before != after
 
     def _reconcile_once(
@@ -389,13 +390,17 @@ class Supervisor:
     def _reload(self) -> None:
         try:
             settings = self._load()
-            if (file := self._settings.sources.file) and not settings.sources.file:
-                raise ConfigError([f"{file}: expected the file that the relay has started with, got none"])
+            previous_file = self._settings.sources.file
+            if previous_file and not settings.sources.file:
+                raise ConfigError([f"{previous_file}: expected the file that the relay has started with, got none"])
         except ConfigError as error:
             log.error("configuration was rejected", code="config_rejected", problems=error.problems)
             return
-        loaded_path = (file := settings.sources.file) and os.path.realpath(START_FOLDER.locate_config(file))
-        if file and (newer_path := self._release_link.newer_file(file)):
+        loaded_path = newer_path = None
+        if file := settings.sources.file:
+            loaded_path = os.path.realpath(START_FOLDER.locate_config(file))
+            newer_path = self._release_link.newer_file(file)
+        if newer_path:
             remedy = f"restart the relay to use {newer_path}; with that path as --config, every reload follows the link"
             log.warning(
                 "an earlier release's file was read", code="config_link_swapped", file=loaded_path, remedy=remedy
@@ -425,7 +430,8 @@ class Supervisor:
             if name in settings.sinks:
                 sink.use(settings.sinks[name])
             else:
-                sink.settings, sink.config_error = None, "; ".join(settings.broken[name])
+                sink.config_error = "; ".join(settings.broken[name])
+                sink.settings = None
         for name in set(self._sinks) - set(sink_names):
             self._sinks[name].config_error = "it is not in the configuration any more"
 
@@ -473,7 +479,9 @@ class Supervisor:
             if sink.wait_reason or not all(worker.engine.is_finishing for worker in group.workers):
                 return False
             self._finishing_groups = [*self._finishing_groups, group]
-        sink.group, sink.is_outdated, sink.wait_reason = None, False, sink.wait_reason or STARTING
+        sink.group = None
+        sink.is_outdated = False
+        sink.wait_reason = sink.wait_reason or STARTING
         return True
 
     def _start(self, sink: SinkState, stored_sink: KnownSink | None) -> None:

@@ -19,10 +19,9 @@ from relay.process.worker import Worker
 BUSY_CLAIMS_PER_S = 100
 """The number of claims per second above which a sink is busy, because polling is then faster than notifications."""
 STEADY_CLAIMS_PER_S = 10
+"""A sink with slower batches is also busy if it exceeds both this many claims per second and `STEADY_SHARE`."""
 STEADY_SHARE = 0.5
-"""A sink with slower batches is also busy if it exceeds this many claims per second and works for this fraction of the
-time.
-"""
+"""The fraction of the time that such a sink must spend working."""
 QUIET_S = 1.3
 """The seconds for which workers need not poll after the maintenance thread has polled. That thread polls again within
 one second.
@@ -101,10 +100,10 @@ class Watches:
                 watches[sink] = WatchMode.POLLS
             elif self._activities.setdefault(sink, Activity()).is_busy(workers):
                 watches[sink] = WatchMode.BUSY
+            elif sink in self._covered_sinks and not is_called:
+                watches[sink] = WatchMode.STANDS_BY
             else:
-                watches[sink] = (
-                    WatchMode.STANDS_BY if sink in self._covered_sinks and not is_called else WatchMode.LISTENS
-                )
+                watches[sink] = WatchMode.LISTENS
             for worker in workers:
                 worker.sleep.watch = watches[sink]
         self._watches = watches
@@ -126,7 +125,9 @@ class Watches:
         """Wake the workers of the sinks that have ready messages, and let the others sleep on."""
         self._covered_sinks = covered_sinks
         for sink, workers in self._workers().items():
-            for worker in workers if sink in has_ready else ():
+            if sink not in has_ready:
+                continue
+            for worker in workers:
                 if has_ready[sink]:
                     worker.sleep.wake(notified=False)
                 worker.sleep.quiet_until = polled_at + QUIET_S

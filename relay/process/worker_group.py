@@ -137,8 +137,9 @@ def new_worker_group(
     else:
         workers = [new_worker(number) for number in range(sink.workers)]
     group = WorkerGroup(destination, workers, shutdown, sink.lease, second_worker)
+    source = sink.source
     for number, worker in enumerate(workers):
-        if isinstance(worker.engine, CallEngine) and (source := sink.source) is not None:
+        if isinstance(worker.engine, CallEngine) and source is not None:
             name = f"{sink.name}/{number}{name_suffix}"
             fetcher = Fetcher(
                 worker.engine.link(FetcherLink),
