@@ -130,9 +130,8 @@ class _JobChecker:
                     *self._local_sinks[path.sink].options.runs_twice,
                     *self._local_sinks[other_path.sink].options.runs_twice,
                 )
-                if self._paths.are_both_taken(path, other_path, kind) and not any(
-                    matches(pattern, kind) for pattern in allowed_kinds
-                ):
+                arrives_twice = self._paths.are_both_taken(path, other_path, kind)
+                if arrives_twice and not any(matches(pattern, kind) for pattern in allowed_kinds):
                     for function in sorted(self._functions(path.sink, kind) & self._functions(other_path.sink, kind)):
                         duplicates.setdefault((path, other_path), {}).setdefault(function, kind)
         for (path, other_path), kinds in duplicates.items():
@@ -170,10 +169,16 @@ class _JobChecker:
                 )
             elif job.queue:
                 yield QUEUE_MISSING.found(f'{job.function} has queue="{sink}", but that sink does not list its module')
-            elif not (functions := self._functions(sink, job.kind)) and not self._is_mapped(job):
-                yield NOT_RUN.found(f'the kind "{job.kind}" goes to sink "{sink}", which does not list {job.function}')
-            elif job == self._sources[sink].jobs.get(job.kind):
-                yield NOT_RUN.found(f'in sink "{sink}", the handler {min(functions)} replaces {job.function}')
+            else:
+                yield from self._check_job_not_run(job, sink)
+
+    def _check_job_not_run(self, job: SourceJob, sink: str) -> Iterator[Finding]:
+        """Check a job whose kind reaches a sink that does not run the job."""
+        functions = self._functions(sink, job.kind)
+        if not functions and not self._is_mapped(job):
+            yield NOT_RUN.found(f'the kind "{job.kind}" goes to sink "{sink}", which does not list {job.function}')
+        elif job == self._sources[sink].jobs.get(job.kind):
+            yield NOT_RUN.found(f'in sink "{sink}", the handler {min(functions)} replaces {job.function}')
 
     def _may_run(self, sink: str, job: SourceJob) -> bool:
         options = self._local_sinks[sink].options
@@ -198,7 +203,8 @@ class _JobChecker:
         options = {*job.declared, *(option for job_name, option in self._project.used_options if job_name == name)}
         if "key" in options and keys.order != "key" and "{key" not in (keys.fair_by or ""):
             yield KEY_UNORDERED.found(f'{job.function} has a key, but sink "{sink}" is not ordered')
-        if is_consumed and (ignored_options := [option for option in OUTBOX_OPTIONS if option in options]):
+        ignored_options = [option for option in OUTBOX_OPTIONS if option in options]
+        if is_consumed and ignored_options:
             problem = f"{job.function} runs from a broker, which ignores its {' and '.join(ignored_options)}"
             yield OPTION_IGNORED.found(f"{problem}: a queue keeps the job in the outbox")
 

@@ -72,7 +72,8 @@ class JobPaths:
         routes = [route for route in self.routes if matches(route.kind, kind)]
         for name, (_, options) in self.local.items():
             yield from (Path(name, route) for route in routes if route.sink == name)
-            if (consume := options.consume) and any(matches(pattern, kind) for pattern in consume.kinds):
+            consume = options.consume
+            if consume and any(matches(pattern, kind) for pattern in consume.kinds):
                 feeding_routes: list[Route | None] = [
                     route for route in routes if self._reads_from(consume, route.sink, kind)
                 ]
@@ -80,21 +81,20 @@ class JobPaths:
 
     def are_both_taken(self, path: Path, other_path: Path, kind: str) -> bool:
         """Return whether a single message can take both paths, and so arrives twice."""
-        if path.route is None or other_path.route is None:
+        if path.route is None and other_path.route is None:
             consume = self.local[path.sink].options.consume
             other_consume = self.local[other_path.sink].options.consume
-            if (
-                path.route
-                or other_path.route
-                or not (consume and other_consume)
-                or self._broker_identity(consume.sink) != self._broker_identity(other_consume.sink)
-            ):
+            if not (consume and other_consume):
+                return False
+            if self._broker_identity(consume.sink) != self._broker_identity(other_consume.sink):
                 return False
             return any(
                 overlap(a, b)
                 for a in self._consumed_destinations(consume, kind)
                 for b in self._consumed_destinations(other_consume, kind)
             )
+        if path.route is None or other_path.route is None:
+            return False
         if (path.sink, path.route.sink) == (other_path.sink, other_path.route.sink):
             return False  # Several routes to one sink make one copy.
         return max(path.route.share[0], other_path.route.share[0]) < min(path.route.share[1], other_path.route.share[1])
@@ -119,5 +119,6 @@ class JobPaths:
     def _broker_identity(self, sink: str) -> tuple[object, ...]:
         """Return a value that is equal for two sinks on one broker."""
         table = self.tables.get(sink, {})
-        servers = client.get("bootstrap.servers") if isinstance(client := table.get("client"), dict) else None
+        client = table.get("client")
+        servers = client.get("bootstrap.servers") if isinstance(client, dict) else None
         return self.type_of(sink), table.get("url"), table.get("region"), servers

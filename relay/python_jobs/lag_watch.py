@@ -42,7 +42,8 @@ class AgeEstimate:
 
     def update(self, measurement: Measurement, sent_at: float | None, now: float) -> tuple[float, int]:
         """Return the age in seconds, and the number of messages that the retention has deleted since the last call."""
-        age_s = max(now - (self._shrank_at if sent_at is None else max(sent_at, self._empty_at)), 0.0)
+        oldest_sent_at = self._shrank_at if sent_at is None else max(sent_at, self._empty_at)
+        age_s = max(now - oldest_sent_at, 0.0)
         removed_count = max(self._messages - measurement.messages, 0)
         self._messages = measurement.messages
         expired_count = removed_count if age_s >= (measurement.retention_seconds or math.inf) else 0

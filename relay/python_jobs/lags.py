@@ -35,9 +35,8 @@ def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]
     reports = from_reports(database.query(statement("python_jobs/consuming/reports")), previous_stats)
     lags = {name: stats for name, stats in reports.items() if name in sinks}
     for stats in lags.values():
-        stats.reason = (
-            stats.reason and f"{stats.reason}; to ask the broker, name the relays' configuration with --config"
-        )
+        if stats.reason:
+            stats.reason += "; to ask the broker, name the relays' configuration with --config"
     for name, measured_stats in _measure_lags(settings, sinks).items():
         reported_stats = lags.get(name)
         if reported_stats is None or reported_stats.lag is None or measured_stats.lag is not None:
@@ -67,7 +66,7 @@ def lag_problems(status: Status, lags: Mapping[str, SourceStats], *, max_age: fl
         elif stats.lag and not status.relays:
             yield f"{name}: no relay runs; messages in {broker}: {stats.lag:,}; start one: relay run"
         if (stats.oldest_seconds or 0.0) > max_age:
-            about = "about " * stats.is_age_estimated
+            about = "about " if stats.is_age_estimated else ""
             yield f"{name} has a message that waits in {broker} for {about}{stats.oldest_seconds:,.0f} seconds"
 
 

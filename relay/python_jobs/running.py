@@ -95,14 +95,16 @@ class RunningJobs:
         calls = list(self._numbers)
         now = time.monotonic()
         messages = [call.messages[0] for call in calls]
+        ids = [call.messages[0].id if isinstance(call.origin, ClaimOrigin) else None for call in calls]
+        keys = [None if message.key is None else _storable_text(message.key) for message in messages]
         jobs = {
             "numbers": list(self._numbers.values()),
             "reported": previous_numbers,
             "sinks": sinks,
-            "ids": [call.messages[0].id if isinstance(call.origin, ClaimOrigin) else None for call in calls],
+            "ids": ids,
             "message_ids": [message.message_id for message in messages],
             "kinds": [_storable_text(message.kind) for message in messages],
-            "keys": [message.key and _storable_text(message.key) for message in messages],
+            "keys": keys,
             "attempts": [message.attempts for message in messages],
             "seconds": [now - call.started for call in calls],
         }

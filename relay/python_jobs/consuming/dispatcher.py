@@ -165,7 +165,9 @@ class Dispatcher:
         may_wait = key is not None and self._free_keys.get(key) is not lease and self._store.may_wait(key, lease)
         if may_wait or record.may_be_repeated:
             return Action.ASK, lease
-        return Action.DELAY if job.message.kind in self._delays.outages else Action.RUN, lease
+        if job.message.kind in self._delays.outages:
+            return Action.DELAY, lease
+        return Action.RUN, lease
 
     def _schedule(self, lease: BrokerLease, lanes: Sequence[Lane]) -> None:
         jobs = [job for lane in lanes for job in lane]
@@ -178,8 +180,9 @@ class Dispatcher:
         for job in jobs:
             job.origin = origin
         for lane in lanes:
-            for job, next_job in pairwise(lane) if len(lane) > 1 else ():
-                job.next = next_job
+            if len(lane) > 1:
+                for job, next_job in pairwise(lane):
+                    job.next = next_job
         self._scheduler.add(self._feed, [lane[0] for lane in lanes])
 
     def _trace_context(self, jobs: Sequence[FetchedJob]) -> Context:
@@ -227,7 +230,9 @@ class Dispatcher:
         Each job costs one unit of the allowance, so only the first jobs may be marked. With `is_free`, all jobs are
         marked at no cost. No job is marked while the store is failing.
         """
-        count = 0 if self._store.is_failing else len(jobs) if is_free else self._delays.spend(len(jobs))
+        if self._store.is_failing:
+            return False
+        count = len(jobs) if is_free else self._delays.spend(len(jobs))
         for job in jobs[:count]:
             job.is_set_aside = True
         return count > 0
@@ -238,7 +243,9 @@ class Dispatcher:
         if self._delays.outages:
             fetched_jobs.delayed_until = min(fetched_jobs.delayed_until, time.monotonic() + MIN_DELAY_S)
         has_few_keys = len(fetched_jobs.by_key) < max(self._scheduler.slots(), 2)
-        for key in self._delays.slow_keys(fetched_jobs.by_key) if has_few_keys else ():
+        if not has_few_keys:
+            return
+        for key in self._delays.slow_keys(fetched_jobs.by_key):
             is_large = len(fetched_jobs.by_key[key]) * len(fetched_jobs.by_key) >= fetched_jobs.messages // 2
             if is_large and self._set_aside(fetched_jobs.not_set_aside(key)):
                 self._scheduler.withdraw(self._feed)
@@ -264,7 +271,8 @@ class Dispatcher:
         if due_calls and not self._store.is_failing:
             # If a takeover of several jobs was refused, retry each job alone, because a single job may have caused the
             # refusal.
-            jobs = [job for job in due_calls if job.refusals][:1] or list(due_calls)[:MAX_JOBS_PER_STORE]
+            refused_jobs = [job for job in due_calls if job.refusals]
+            jobs = refused_jobs[:1] if refused_jobs else list(due_calls)[:MAX_JOBS_PER_STORE]
             for job in jobs:
                 # The later jobs of this job's key must not start until the outbox has finished this job. So have the
                 # scheduler release all unstarted jobs that were scheduled together with this one.
@@ -274,13 +282,16 @@ class Dispatcher:
             self._store.take_over(self._takeover)
 
     def _end_takeover(self, takeover: Takeover) -> None:
-        self._takeover, self._take_over_at = None, time.monotonic() + (START_WITHIN_S if takeover.has_failed else 0.0)
+        self._takeover = None
+        pause_s = START_WITHIN_S if takeover.has_failed else 0.0
+        self._take_over_at = time.monotonic() + pause_s
         takeover.lift_deadline()
         if takeover.claim is not None:
             self._link.take_over(takeover, takeover.claim)
             self._acknowledge([job for job in takeover.taken if job in self.jobs.taken], are_stored=True)
-        for job in () if takeover.has_failed else takeover.calls:
-            job.refusals += 1
+        if not takeover.has_failed:
+            for job in takeover.calls:
+                job.refusals += 1
         self._handle_ended([job for job in takeover.ended if job not in takeover.taken])
 
     # End.
@@ -294,7 +305,8 @@ class Dispatcher:
             jobs = [job for job in jobs if job not in takeover.calls]
         self._handle_ended(jobs)
         while self._store.answers:
-            if isinstance(answer := self._store.answers.popleft(), Takeover):
+            answer = self._store.answers.popleft()
+            if isinstance(answer, Takeover):
                 self._end_takeover(answer)
             elif answer.lane[0] in self.jobs.taken:
                 self._handle_answer(answer)
@@ -340,21 +352,25 @@ class Dispatcher:
         delays.note_successes(job.message.kind for job in delivered_jobs)
         # A key with more than its share of the memory earns no allowance, or its whole backlog would be set aside.
         share = max(2 * self._settings.batch_messages // self._scheduler.slots(), 1)
-        for job in delivered_jobs if fetched_jobs.by_key else ():
-            if job.key is not None and job.call is not None:
-                delays.note_call(job.key, job.call.ended - job.call.started)
-                successes -= len(fetched_jobs.by_key[job.key]) > share
+        if fetched_jobs.by_key:
+            for job in delivered_jobs:
+                if job.key is not None and job.call is not None:
+                    delays.note_call(job.key, job.call.ended - job.call.started)
+                    if len(fetched_jobs.by_key[job.key]) > share:
+                        successes -= 1
         delays.earn(successes)
 
     def _handle_answer(self, answer: Answer) -> None:
         self._acknowledge([job for job in answer.lane if job in answer.stored], are_stored=True)
         if not (lane := [job for job in answer.lane if job not in answer.stored]):
             return
-        for job in lane if answer.key is not None else ():
+        if answer.key is None:
+            self.jobs.put_back(lane)
+            return
+        for job in lane:
             job.record.may_be_repeated = False
-        if answer.key in (None, KeyState.FREE):
-            if answer.key is not None:
-                self._free_keys[lane[0].key] = lane[0].record.lease
+        if answer.key is KeyState.FREE:
+            self._free_keys[lane[0].key] = lane[0].record.lease
             self.jobs.put_back(lane)
         else:
             now = time.monotonic()

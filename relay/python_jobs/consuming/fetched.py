@@ -67,15 +67,17 @@ class FetchedJobs:
         self._ready_jobs += jobs
         self.messages += len(jobs)
         self.size += sum([len(job.message.data) for job in jobs])
-        for job in jobs if self._ordered else ():
-            if job.key is not None:
-                self.by_key.setdefault(job.key, {})[job] = None
+        if self._ordered:
+            for job in jobs:
+                if job.key is not None:
+                    self.by_key.setdefault(job.key, {})[job] = None
 
     def take(self, action_of: Callable[[FetchedJob], Hashable]) -> list[list[FetchedJob]]:
         """Take the ready jobs, grouped into lanes. A lane is a chain of jobs that run in order. A job without a key is
         a lane by itself. A key's first jobs share a lane as long as `action_of` returns the same value for them.
         """
-        ready_jobs, self._ready_jobs = sorted(self._ready_jobs, key=attrgetter("number")), []
+        ready_jobs = sorted(self._ready_jobs, key=attrgetter("number"))
+        self._ready_jobs = []
         lanes = []
         lane_by_key = dict[str, list[FetchedJob]]()
         for job in ready_jobs:
@@ -84,13 +86,14 @@ class FetchedJobs:
             elif key not in self._active_count_by_key:
                 lanes.append(lane_by_key.setdefault(key, [job]))
                 self._active_count_by_key[key] = 1
-            elif (lane := lane_by_key.get(key)) and len(lane) < MAX_LANE_JOBS and action_of(job) == action_of(lane[0]):
+            else:
+                lane = lane_by_key.get(key)
+                if not lane or len(lane) >= MAX_LANE_JOBS or action_of(job) != action_of(lane[0]):
+                    lane_by_key.pop(key, None)
+                    self._waiting_by_key.setdefault(key, []).append(job)
+                    continue
                 lane.append(job)
                 self._active_count_by_key[key] += 1
-            else:
-                lane_by_key.pop(key, None)
-                self._waiting_by_key.setdefault(key, []).append(job)
-                continue
             self.taken.add(job)
         return lanes
 
@@ -98,7 +101,10 @@ class FetchedJobs:
         """Return taken jobs to the queue, at their original positions."""
         for job in jobs:
             job.outcome = job.cause = job.call = None
-            (self._ready_jobs if job.key is None else self._waiting_by_key.setdefault(job.key, [])).append(job)
+            if job.key is None:
+                self._ready_jobs.append(job)
+            else:
+                self._waiting_by_key.setdefault(job.key, []).append(job)
             self._untake(job)
 
     def delay(self, lane: Sequence[FetchedJob], until: float) -> None:
@@ -108,7 +114,8 @@ class FetchedJobs:
         self.delayed_until = min(self.delayed_until, until)
 
     def end_delays(self) -> None:
-        delayed_jobs, self._delayed_jobs, self.delayed_until = self._delayed_jobs, [], math.inf
+        delayed_jobs, self._delayed_jobs = self._delayed_jobs, []
+        self.delayed_until = math.inf
         self.taken.update(delayed_jobs)
         self.put_back(delayed_jobs)
 

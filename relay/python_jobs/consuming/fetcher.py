@@ -72,7 +72,8 @@ class Fetcher:
         self._wake = threading.Event()
         self._owner = Owner(self._wake, self._wind_down, metrics.observer(self.name), relay_id)
         self._source = cast(Consumable, broker).source(settings.subscription, self._owner)
-        self._scheduler, self._feed = link.scheduler, link.scheduler.new_feed(self._wake.set)
+        self._scheduler = link.scheduler
+        self._feed = link.scheduler.new_feed(self._wake.set)
         self._store = Store(database, settings, link.worker, metrics, self._wake.set)
         self._dispatcher = Dispatcher(
             link, self._feed, self._store, lambda: self._source, shutdown=shutdown, metrics=metrics
@@ -124,7 +125,8 @@ class Fetcher:
             # The lag may consist only of hidden messages that were left to other consumers. A hidden message is surely
             # included in the lag only if it stays hidden for the whole call of `lag`. So measure the lag again. The
             # second call is quick, because the source is already connected.
-            lag, now = source.lag(), time.monotonic()
+            lag = source.lag()
+            now = time.monotonic()
             return lag <= sum(until > now for until in hidden_until)
         except SinkUnavailable:
             return False
@@ -137,14 +139,16 @@ class Fetcher:
         dispatcher.collect()
         dispatcher.take_over_long_jobs()
         may_start = self._link.is_open and not self._is_paused()
-        if is_dispatching := self._shutdown.is_set() or (may_start and time.monotonic() >= dispatcher.start_at):
+        is_dispatching = self._shutdown.is_set() or (may_start and time.monotonic() >= dispatcher.start_at)
+        if is_dispatching:
             scheduled_lanes = dispatcher.dispatch()
             if scheduled_lanes < min(self._last_capacity, self._received_count):
                 self._unscheduled_count = self._received_count - scheduled_lanes
             self._received_count = 0
         if dispatcher.jobs.taken or (may_start and not self._shutdown.is_set()):
             delay_s = dispatcher.jobs.delayed_until - time.monotonic() if is_dispatching else math.inf
-            self._fetch(self._fetch_limit() if may_start and not self._shutdown.is_set() else 0, max(delay_s, 0.0))
+            max_records = self._fetch_limit() if may_start and not self._shutdown.is_set() else 0
+            self._fetch(max_records, max(delay_s, 0.0))
         else:
             # Leave the group, so that other consumers get the records, and an operator can rewind the group.
             dispatcher.drop_waiting(lambda _: True)
@@ -175,20 +179,25 @@ class Fetcher:
         settings = self._settings
         fetched_jobs = self._dispatcher.jobs
         self._dispatcher.is_full = False
-        if fetched_jobs.has_ready or not (capacity := self._scheduler.fetch_capacity(self._feed)):
+        if fetched_jobs.has_ready:
+            return 0
+        capacity = self._scheduler.fetch_capacity(self._feed)
+        if not capacity:
             return 0
         stuck_sizes = [len(job.message.data) for job in self._scheduler.stuck_jobs(self._feed)]
         size = fetched_jobs.size - sum(stuck_sizes)
         messages = fetched_jobs.messages - len(stuck_sizes)
         limit_by_bytes = -((size - MAX_BATCHES * settings.batch_bytes) // self._record_bytes)
         limit_by_memory = max(0, min(2 * settings.batch_messages - messages, limit_by_bytes))
-        self._last_capacity, self._dispatcher.is_full = capacity, not limit_by_memory
+        self._last_capacity = capacity
+        self._dispatcher.is_full = not limit_by_memory
         return min(capacity + 2 * self._unscheduled_count, limit_by_memory)
 
     def _fetch(self, max_records: int, max_wait_s: float) -> None:
-        default_wait_s = (
-            BUSY_WAIT_S if self._dispatcher.jobs.taken and (max_records or self._dispatcher.is_full) else IDLE_WAIT_S
-        )
+        if self._dispatcher.jobs.taken and (max_records or self._dispatcher.is_full):
+            default_wait_s = BUSY_WAIT_S
+        else:
+            default_wait_s = IDLE_WAIT_S
         wait_s = min(default_wait_s, max_wait_s, self._scheduler.until_due(self._feed))
         if (now := time.monotonic()) < self._fetch_at:
             self._wake.wait(min(wait_s, self._fetch_at - now))
@@ -219,10 +228,11 @@ class Fetcher:
             message = record.message
             size += len(message.data)
             is_known = record.problem is None or record.is_foreign
-            if is_known and (SHADOW in message.headers or not self._is_subscribed_kind(message.kind)):
-                # An unwanted record is left to other consumers. A shadow copy is simply acknowledged, because no
-                # consumer would run it.
-                (shadows if SHADOW in message.headers else unwanted_records).append(record)
+            if is_known and SHADOW in message.headers:
+                shadows.append(record)  # A shadow copy is simply acknowledged, because no consumer would run it.
+                continue
+            if is_known and not self._is_subscribed_kind(message.kind):
+                unwanted_records.append(record)  # An unwanted record is left to other consumers.
                 continue
             if len(message.data) > max_bytes:
                 record.problem = record.problem or too_large(len(message.data), max_bytes)
@@ -231,7 +241,8 @@ class Fetcher:
         self._pass_over(unwanted_records)
         self._dispatcher.jobs.add(wanted_records)
         self._unscheduled_count = len(shadows) + len(unwanted_records)
-        self._received_count, self._record_bytes = len(records), size // len(records) + 1
+        self._received_count = len(records)
+        self._record_bytes = size // len(records) + 1
         if self._settings.ordered:
             for lease in {record.lease for record in wanted_records}:
                 self._store.note_lease(lease)
@@ -250,11 +261,10 @@ class Fetcher:
 
     def _set_broker_error(self, problem: str | None) -> None:
         problems = self._shared.source_problems
-        source = self._broker.config.name
         if problem is not None:
             if self not in problems:
                 self._reconnect_timer.restart()
                 log.warning("broker cannot be read", code="source_unavailable", sink=self.name, reason=problem)
-            problems[self] = f'the broker of sink "{source}" cannot be read: {problem}'
+            problems[self] = f'the broker of sink "{self._broker.config.name}" cannot be read: {problem}'
         elif problems.pop(self, None):
             log.info("broker can be read again", code="source_recovered", sink=self.name)

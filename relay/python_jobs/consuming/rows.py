@@ -41,7 +41,10 @@ class ParamsBuilder:
         """Return the row of a job. `outcome` is None if the job has not ended."""
         message = job.message
         record = job.record
-        (outcome,) = [None] if outcome is None or isinstance(outcome, Rewrite) else validate([outcome])
+        if outcome is None or isinstance(outcome, Rewrite):
+            outcome = None
+        else:
+            (outcome,) = validate([outcome])
         delay_s = 0.0
         max_attempts = record.max_attempts
         if isinstance(outcome, Retry):
@@ -49,6 +52,11 @@ class ParamsBuilder:
             min_delay_s = backoff_s if outcome.counted else UNCOUNTED_RETRY_S
             delay_s = max(outcome.after, min_delay_s)
             max_attempts = max_attempts or outcome.max_attempts
+        is_counted = isinstance(outcome, Reject) or (isinstance(outcome, Retry) and outcome.counted)
+        # With `may_be_passed_over`, `crashes` is unreliable: it also counts deliveries to consumers that skipped the
+        # record because they do not run its kind. So the message is not stored as a suspect. If the message does crash
+        # relays, the outbox's own crash count makes it a suspect later.
+        is_suspect = record.crashes >= SUSPECT_CRASHES and not record.may_be_passed_over
         tracebacks = outcome if isinstance(outcome, Traced) else Traced()
         return {
             "message_id": message.message_id,
@@ -60,12 +68,9 @@ class ParamsBuilder:
             "created_us": message.created_us,
             "error": sanitize(outcome.reason) if isinstance(outcome, Retry | Reject | Defer) else None,
             "after": float(delay_s),
-            "counted": isinstance(outcome, Reject) or (isinstance(outcome, Retry) and outcome.counted),
+            "counted": is_counted,
             "rejected": isinstance(outcome, Reject),
-            # With `may_be_passed_over`, `crashes` is unreliable: it also counts deliveries to consumers that skipped
-            # the record because they do not run its kind. So the message is not stored as a suspect. If the message
-            # does crash relays, the outbox's own crash count makes it a suspect later.
-            "suspect": record.crashes >= SUSPECT_CRASHES and not record.may_be_passed_over,
+            "suspect": is_suspect,
             "max_attempts": max_attempts,
             "traceback": tracebacks.traceback,
             "traceback_with_text": tracebacks.traceback_with_text,

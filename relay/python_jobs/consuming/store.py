@@ -147,7 +147,8 @@ class Store:
                 if not self.is_failing:
                     text = "failures cannot be stored, and stay unacknowledged"
                     log.warning(text, code="failures_not_stored", sink=self._settings.name, reason=str(error))
-                self.is_failing, pause_s = True, self._backoff.next()
+                self.is_failing = True
+                pause_s = self._backoff.next()
             else:
                 self._backoff.reset()
                 self.is_failing = False
@@ -160,7 +161,8 @@ class Store:
         if not (self._takeovers or self._lanes_to_look_up or self._lanes_to_store or self._wants_keys):
             self._wake.wait(1.0)
         if self._takeovers:
-            self._claims.claim(takeover := self._takeovers[0])
+            takeover = self._takeovers[0]
+            self._claims.claim(takeover)
             self._note_keys(takeover.taken)
             self._answer(self._takeovers, [takeover])
         if self._wants_keys:

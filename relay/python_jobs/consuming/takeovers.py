@@ -131,6 +131,8 @@ class Takeovers:
             raise _Unclaimable
         claim = Claim(token, settings.name, rows, messages_of(rows, {}), time.time_ns() // 1000, payload_bytes(rows))
         if settings.ordered:
-            claim.ordered, claim.is_narrowed, claim.shards = True, True, tuple({row.shard or 0 for row in rows})
+            claim.ordered = True
+            claim.is_narrowed = True
+            claim.shards = tuple({row.shard or 0 for row in rows})
             claim.has_stuck_key = any(row.send_limit is not None for row in rows)
         return claim, [jobs[ordinal - 1] for ordinal, *_ in result_rows]
