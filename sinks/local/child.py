@@ -123,10 +123,12 @@ class ChildProgram:
         stop: Stop | None = None
         try:
             while True:
-                if stop is not None and (execution := self._execution) is not None:
-                    execution.stop(stop.outcome, by_force=stop.by_force)
-                    if not self._connection.poll(TICK_S):
-                        continue
+                if stop is not None:
+                    execution = self._execution
+                    if execution is not None:
+                        execution.stop(stop.outcome, by_force=stop.by_force)
+                        if not self._connection.poll(TICK_S):
+                            continue
                 if (request := self._connection.recv()) is None:
                     break
                 if isinstance(request, Abandon):
@@ -134,7 +136,8 @@ class ChildProgram:
                 elif isinstance(request, Stop):
                     stop = request
                 else:
-                    stop, self._execution = None, Execution(request.message, packages=self._packages)
+                    stop = None
+                    self._execution = Execution(request.message, packages=self._packages)
                     self._inbox.put((request, self._execution))
                 request = execution = None
             if stop is not None and stop.outcome is not None:

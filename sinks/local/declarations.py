@@ -29,11 +29,14 @@ class Declarations:
         """Return a `Rewrite` if the message must be updated with its job's options first, or None if it can run now."""
         message = call.messages[0]
         config = self._config
-        if (limits := self._limits.handler(message.kind)) is None or (job_options := limits.declared) is None:
+        if (limits := self._limits.handler(message.kind)) is None:
+            return None
+        if (job_options := limits.declared) is None:
             return None
         if job_options and config.options.consume is not None:
             job_options = {name: value for name, value in job_options.items() if name in AFTER_BROKER}
-        if job_options and (options := missing(job_options, config.name, message.key, message.headers)):
+        options = missing(job_options, config.name, message.key, message.headers) if job_options else None
+        if options:
             return Rewrite(options={**options, "is_marked": True})
         if limits.max_attempts is not None and _must_store_max_attempts(call, limits.max_attempts):
             # A crash may have used up attempts of a message that never started.

@@ -110,7 +110,12 @@ class JobDefinition:
         # also faster.
         payload = (parse_exactly if is_typed else _parse_json)(message.data.decode())
         args: Sequence[Any]
-        args, kwargs = ((), payload) if type(payload) is dict else (payload if type(payload) is list else [payload], {})
+        if type(payload) is dict:
+            args = ()
+            kwargs = payload
+        else:
+            args = payload if type(payload) is list else [payload]
+            kwargs = {}
         if is_typed:
             args, kwargs = self._restore_types(args, kwargs, message.headers.get(TYPED))
         return args, kwargs
@@ -171,9 +176,11 @@ class JobDefinition:
         unknown_names = sorted(kwargs.keys() - names) if len(names) == len(self.signature.parameters) else []
         # Unknown names are payload data, so the error reports only their count.
         extra_count = len(unknown_names) + len(args[len(names) :])
-        problems = [f"{', '.join(missing_names)} missing"] * bool(missing_names) + [f"{extra_count} unknown"] * bool(
-            extra_count
-        )
+        problems = []
+        if missing_names:
+            problems.append(f"{', '.join(missing_names)} missing")
+        if extra_count:
+            problems.append(f"{extra_count} unknown")
         if problems or len(frames) == 1:
             reason = f"{MISFIT} ({', '.join(names)}): {'; '.join(problems) or 'wrong form'}"
             raise Misfit(reason, crc32(ascii((reason, unknown_names)).encode())) from None

@@ -56,7 +56,8 @@ def with_healthy_connections(
 
 def default_executor() -> ThreadPoolExecutor:
     """Return the threads for an event loop's `asyncio.to_thread`, each of which may get a connection of its own."""
-    return (_ConnectionCheckingExecutor if _has_django() else ThreadPoolExecutor)(thread_name_prefix="asyncio")
+    executor_class = _ConnectionCheckingExecutor if _has_django() else ThreadPoolExecutor
+    return executor_class(thread_name_prefix="asyncio")
 
 
 def check_pooled_connections() -> None:
@@ -149,7 +150,12 @@ _ORM_THREAD: Final = _OrmThread()
 
 
 def _call_with_checks(function: Callable[..., T], *arguments: object, keeps_tenant: bool = False) -> T:
-    caller_transactions, tenants = (_check_connections(), active_tenants()) if _DB_MODULE in sys.modules else ([], {})
+    if _DB_MODULE in sys.modules:
+        caller_transactions = _check_connections()
+        tenants = active_tenants()
+    else:
+        caller_transactions = []
+        tenants = {}
     try:
         return function(*arguments)
     finally:

@@ -42,9 +42,12 @@ def _examine(reference: str) -> Iterator[Finding]:
     def not_found(text: str) -> Finding:
         return HANDLER_NOT_FOUND.found(f"{reference}: {text}")
 
-    if (spec := find_module(module)) is None and module not in sys.modules:
-        yield not_found(f"there is no module {module} in {os.getcwd()} or on Python's path")
-    if spec is None or not (file := spec.origin or "").endswith(".py"):
+    if (spec := find_module(module)) is None:
+        if module not in sys.modules:
+            yield not_found(f"there is no module {module} in {os.getcwd()} or on Python's path")
+        return
+    file = spec.origin or ""
+    if not file.endswith(".py"):
         return
     try:
         source = decode_source(Path(file).read_bytes())

@@ -63,7 +63,9 @@ class Execution(Running):
         """
         self.stop_outcome = outcome
         self.is_asked_to_stop = True
-        if outcome is None or not (by_force or not self.polls or self.must_stop):
+        if outcome is None:
+            return
+        if self.polls and not (by_force or self.must_stop):
             return
         with self._lock:
             if self.task is not None and not self.must_stop:
@@ -71,14 +73,12 @@ class Execution(Running):
             self.must_stop = self.programs.is_ending = True
             if self._thread is not None and self._wake is not None and not self.is_interrupted:
                 existing_interrupter = self.interrupter
-                base = Execution.run.__code__
                 self.interrupter = interrupter = existing_interrupter or Interrupter(
-                    self._thread, base, self._next_interrupt, self.packages
+                    self._thread, Execution.run.__code__, self._next_interrupt, self.packages
                 )
                 interrupter.advance()
-                if not (existing_interrupter or interrupter.may_have_committed) or not (
-                    interrupter.is_postponed or self._may_finish()
-                ):
+                wakes_at_once = existing_interrupter is None and not interrupter.may_have_committed
+                if wakes_at_once or not (interrupter.is_postponed or self._may_finish()):
                     self._wake()
         for helper in list(self.programs.threads.values()):
             if not helper.is_cleanup:
@@ -87,7 +87,9 @@ class Execution(Running):
     def unblock(self, thread: TracedThread, task: asyncio.Task[Any]) -> None:
         """Interrupt an async job that has to stop but blocks its event loop, which therefore cannot cancel the task."""
         with self._lock:
-            if self.task is None or not self.must_stop or (base := getattr(task.get_coro(), "cr_frame", None)) is None:
+            if self.task is None or not self.must_stop:
+                return
+            if (base := getattr(task.get_coro(), "cr_frame", None)) is None:
                 return
             if self.interrupter is None or self.interrupter.base is not base:
                 self.interrupter = Interrupter(thread, base, partial(self._next_interrupt, task), self.packages)
@@ -97,14 +99,11 @@ class Execution(Running):
     def end_queries(self) -> bool:
         """Cancel all of the job's queries, even those of its cleanup. Return True while one still runs."""
         interrupters = [helper.interrupter for helper in list(self.programs.threads.values())]
-        return (
-            sum(
-                interrupter.advance(is_overdue=True)
-                for interrupter in (*interrupters, self.interrupter)
-                if interrupter is not None
-            )
-            > 0
-        )
+        has_running_query = False
+        for interrupter in (*interrupters, self.interrupter):
+            if interrupter is not None and interrupter.advance(is_overdue=True):
+                has_running_query = True
+        return has_running_query
 
     def raise_if_due(self) -> None:
         """Raise `Interrupted` if the running handler has to stop. A signal handler calls this in the job's thread."""
@@ -195,7 +194,8 @@ class Execution(Running):
         """Return whether the job is within its `FINISH_S` grace period. A cancel or a lost lease allows no grace."""
         if self.interrupter is None or not self.interrupter.may_have_committed or self._has_aborted_work():
             return False
-        self._finish_by = min(self._finish_by, (now := time.monotonic()) + FINISH_S)
+        now = time.monotonic()
+        self._finish_by = min(self._finish_by, now + FINISH_S)
         return now < self._finish_by and isinstance(self.stop_outcome, Retry) and self.stop_outcome != LOST
 
     def _has_aborted_work(self) -> bool:
@@ -211,7 +211,9 @@ class Execution(Running):
         Such a job's work is incomplete, so the interrupt replaces its return value or its `error`. For any other job,
         return None.
         """
-        if self.interrupter is None or not self._has_aborted_work() or (error is not None and self.is_interrupted):
+        if self.interrupter is None or not self._has_aborted_work():
+            return None
+        if error is not None and self.is_interrupted:
             return None
         return interrupt_class().with_traceback(self.interrupter.traceback if error is None else error.__traceback__)
 

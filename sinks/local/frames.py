@@ -90,8 +90,10 @@ def is_cleaning_up(stack: Sequence[FrameType], offset: int | None = None) -> boo
     Args:
         offset: the bytecode offset to check in the innermost frame, instead of its current offset.
     """
-    return any(
-        frame.f_code.co_name in ("__enter__", "__aenter__")
-        or (frame.f_lasti if depth or offset is None else offset) in safe_points_of(frame.f_code).cleanup
-        for depth, frame in enumerate(stack)
-    )
+    for depth, frame in enumerate(stack):
+        if frame.f_code.co_name in ("__enter__", "__aenter__"):
+            return True
+        frame_offset = offset if depth == 0 and offset is not None else frame.f_lasti
+        if frame_offset in safe_points_of(frame.f_code).cleanup:
+            return True
+    return False

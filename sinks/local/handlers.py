@@ -76,7 +76,8 @@ def load(options: LocalOptions) -> Application:
     }
     handlers = {job.kind: _handler_for_job(job) for job in _import_jobs(options.jobs)}
     for kind, name in options.handlers.items():
-        if isinstance(target := _import_object("handler", name), JobDefinition):
+        target = _import_object("handler", name)
+        if isinstance(target, JobDefinition):
             handlers[kind] = _handler_for_job(target)
         else:
             handlers[kind] = Handler(_validate_function(f"handler {name}", target, 1), iscoroutinefunction(target))
@@ -109,9 +110,8 @@ def _import_object(key: str, name: str) -> Any:
         is_safe = (
             isinstance(error, ImportError | AttributeError | SyntaxError) or type(error).__module__ == "relay.errors"
         )
-        raise NotImportable(
-            f"{key} {name}: {f'{type(error).__name__}: {error}' if is_safe else describe_error(error)}"
-        ) from error
+        cause = f"{type(error).__name__}: {error}" if is_safe else describe_error(error)
+        raise NotImportable(f"{key} {name}: {cause}") from error
 
 
 def _validate_function(name: str, target: Any, argument_count: int) -> Callable[..., Any]:

@@ -174,15 +174,17 @@ class InTask(InRelay):
 
     def check(self, now: float, phase: Phase) -> None:
         # If another job cancels all tasks, a task that has not begun never runs, and cannot report its own end.
-        if (task := self._task) is not None and task.cancelled() and self._execution is None:
+        task = self._task
+        if task is not None and task.cancelled() and self._execution is None:
             self._event_loop.call(partial(self._done, self._new_execution(), asyncio.CancelledError()))
         super().check(now, phase)
 
     def _done(self, execution: Execution, error: BaseException | None) -> None:
-        self._task, failures = None, self._runner.failures
+        self._task = None
         if error is None and not execution.must_stop:
             self.end(DONE)
             return
+        failures = self._runner.failures
         if execution.must_stop:
             execution.programs.signal(signal.SIGTERM)
         if execution.must_stop or failures.hooks:

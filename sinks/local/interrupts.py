@@ -74,12 +74,16 @@ class Interrupter:
             is_overdue: True if the time to clean up is over.
         """
         with self._lock:
-            if self._is_closed or not (stack := self.stack()):
+            if self._is_closed:
+                return False
+            stack = self.stack()
+            if not stack:
                 return False
             now = time.monotonic()
             in_cleanup = is_cleaning_up(stack)
             self._is_overdue |= is_overdue
-            if is_first := not self._first_seen:
+            is_first = not self._first_seen
+            if is_first:
                 if is_cleaning_up(list(filter(is_relay_frame, stack))):  # The handler may have ended in time.
                     return False
                 self._began_in_cleanup = in_cleanup
@@ -133,7 +137,8 @@ class Interrupter:
             self._cleanup_since = math.inf
             self._began_in_cleanup = False
             return True
-        self._cleanup_since = min(self._cleanup_since, now := time.monotonic())
+        now = time.monotonic()
+        self._cleanup_since = min(self._cleanup_since, now)
         return (self._began_in_cleanup or self._is_overdue) and now >= self._cleanup_since + PATIENCE_S
 
     def _step(self, frame: FrameType, offset: int) -> None:
@@ -141,11 +146,9 @@ class Interrupter:
         is_call = offset in safe_points_of(frame.f_code).calls
         if is_call and sys.exception() is None and may_commit(frame, offset, self._packages):
             self.may_have_committed = True
-        if (
-            self._make_interrupt is not None
-            and self._is_safe(frame, offset)
-            and (error := self._make_interrupt()) is not None
-        ):
+        if self._make_interrupt is None or not self._is_safe(frame, offset):
+            return
+        if (error := self._make_interrupt()) is not None:
             self._make_interrupt = None
             self._thread.unwatch(self._step)
             raise error
@@ -159,7 +162,10 @@ class Interrupter:
         else:
             self._library_calls += 1
             is_safe_point = offset in points.calls and self._library_calls > PATIENCE_CALLS
-        if not is_safe_point or not (stack := self._above_base(stack_from(frame))):
+        if not is_safe_point:
+            return False
+        stack = self._above_base(stack_from(frame))
+        if not stack:
             return False
         if uses_shared_state(stack):
             self._library_calls = 0

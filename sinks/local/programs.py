@@ -65,7 +65,8 @@ class Programs:
 
     def add(self, pid: int, since: float = 0.0) -> None:
         """Add a process, unless it has ended or was started before `since`, in seconds since boot."""
-        if (start := _start_time(pid)) is not None and start >= since:
+        start = _start_time(pid)
+        if start is not None and start >= since:
             self._start_times[pid] = start
 
     def add_started_by_thread(self, native_id: int, seconds: float) -> None:
@@ -87,7 +88,8 @@ class Programs:
         if native_id in self.threads:
             # Other jobs reuse this thread, so raise an ordinary exception that lets `except Exception` roll back.
             raise ChildProcessError("the relay has ended the program, because its job has to stop")
-        if (running := RUNNING.get()) is not None and not running.is_interrupted:
+        running = RUNNING.get()
+        if running is not None and not running.is_interrupted:
             raise Interrupted
 
     def signal(self, signum: int) -> None:
@@ -164,7 +166,8 @@ def _submit_recorded(submit: Callable[..., Any], /, executor: object, func: Call
     is_cleanup = programs.is_ending
 
     def run() -> Any:
-        interrupter = Interrupter(thread := this_thread(), sys._getframe().f_code)
+        thread = this_thread()
+        interrupter = Interrupter(thread, sys._getframe().f_code)
         programs.threads[thread.native_id] = HelperThread(time.monotonic(), interrupter, is_cleanup)
         token = PROGRAMS.set(programs)
         try:

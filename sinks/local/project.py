@@ -37,7 +37,8 @@ def read_project(reader: SourceReader, sink_modules: Collection[str]) -> Project
             text = file.read_bytes()
             if b"relay" in text and b"job" in text:
                 jobs |= {job.function: job for job in reader.jobs_in(module)}
-            if b".using(" in text and (tree := parse(file)) is not None:
+            tree = parse(file) if b".using(" in text else None
+            if tree is not None:
                 used_options.update(_used_options(tree))
     return Project(jobs.values(), used_options)
 
@@ -52,7 +53,9 @@ def _modules(sink_modules: Collection[str]) -> Iterator[tuple[str, Path]]:
         except OSError:
             continue
         has_modules = any(entry.name.endswith(".py") for entry in entries)
-        for entry in entries if has_modules or any(name.startswith(package) for name in sink_modules) else ():
+        if not has_modules and not any(name.startswith(package) for name in sink_modules):
+            continue
+        for entry in entries:
             name = entry.name.removesuffix(".py")
             if not name.isidentifier() or name.startswith(TEST_PREFIXES) or package + name in SKIPPED_PACKAGES:
                 continue

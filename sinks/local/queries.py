@@ -167,7 +167,7 @@ def _psycopg2_connections(stack: Sequence[FrameType]) -> list[Any] | None:
     if not stack or "psycopg2" not in sys.modules or _PSYCOPG2_CALLS.isdisjoint(stack[0].f_code.co_names):
         return None
     frame = stack[0]
-    names = set(_names_in_call(stack[0]))
+    names = set(_names_in_call(frame))
     if _PSYCOPG2_CALLS.isdisjoint(names):
         return None
     variables = frame.f_locals
@@ -183,11 +183,15 @@ def _names_in_call(frame: FrameType) -> Iterator[str]:
     """Yield the variables and attributes on the lines of the call that a frame is in."""
     current_offset = frame.f_lasti
     instructions = [instr for instr in dis.get_instructions(frame.f_code) if instr.offset <= current_offset]
-    if not instructions or "CALL" not in instructions[-1].opname or (call := instructions[-1].positions) is None:
+    if not instructions or "CALL" not in instructions[-1].opname:
         return
+    if (call := instructions[-1].positions) is None:
+        return
+    first_line = call.lineno or 0
+    last_line = call.end_lineno or 0
     for instr in instructions:
-        line = instr.positions and instr.positions.lineno
-        if line and (call.lineno or 0) <= line <= (call.end_lineno or 0) and "LOAD_" in instr.opname:
+        line = instr.positions.lineno if instr.positions else None
+        if line and first_line <= line <= last_line and "LOAD_" in instr.opname:
             operands = instr.argval if isinstance(instr.argval, tuple) else (instr.argval,)
             yield from (name for name in operands if isinstance(name, str) and instr.opname != "LOAD_CONST")
 

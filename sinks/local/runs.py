@@ -84,8 +84,10 @@ class Run(Watched):
         self._stop_outcome = CANCELLED
 
     def check(self, now: float, phase: Phase) -> None:
-        if self._stop_outcome is None and (stop_outcome := self._reason_to_stop(now, phase)) is not None:
-            self._stop_outcome = stop_outcome
+        if self._stop_outcome is None:
+            stop_outcome = self._reason_to_stop(now, phase)
+            if stop_outcome is not None:  # Storing None could undo another thread's `cancel`.
+                self._stop_outcome = stop_outcome
         if self._stop_outcome is None:
             if phase is Phase.GRACE:
                 self._stop(None, by_force=False)
@@ -120,7 +122,8 @@ class Run(Watched):
         return self._stopped_at + self._runner.options.cleanup_timeout
 
     def _start_clock(self, limits: Limits) -> None:
-        self._limits, self._started_at = limits, time.monotonic()
+        self._started_at = time.monotonic()
+        self._limits = limits
         self._deadline = self._started_at + self._timeout_s()
 
     def _message(self) -> Message:
@@ -143,7 +146,8 @@ class Run(Watched):
                     fields = {**self._log_fields(), "attempt": self.call.messages[0].attempts}
                     log.warning("job failed", code="handler_failed", **fields, exception=result.traceback)
             if runner.options.log_jobs and self._started_at < math.inf:
-                seconds, message = time.monotonic() - self._started_at, self._message()
+                seconds = time.monotonic() - self._started_at
+                message = self._message()
                 log_end(outcome, seconds, message.is_last_attempt, **self._log_fields(), attempt=message.attempts)
         finally:
             runner.stuck_jobs.pop(self, None)

@@ -80,7 +80,8 @@ class _ControlFlow(NamedTuple):
         seen = set()
         pending = list(starts)
         while pending:
-            if (offset := pending.pop()) in seen or offset not in self.by_offset:
+            offset = pending.pop()
+            if offset in seen or offset not in self.by_offset:
                 continue
             seen.add(offset)
             instr = self.by_offset[offset]
@@ -106,7 +107,8 @@ class _ControlFlow(NamedTuple):
         for instr in self.by_offset.values():
             is_backward = "JUMP_BACKWARD" in instr.opname and instr.opname != "JUMP_BACKWARD_NO_INTERRUPT"
             # A handler may jump backward too, to whatever follows its `try`.
-            if is_backward and instr.offset in self.reachable_from([head := instr.argval]):
+            if is_backward and instr.offset in self.reachable_from([instr.argval]):
+                head = instr.argval
                 # Python leaves some jumps, and some instructions that do nothing, outside all handlers.
                 while self.by_offset[head].opname == "NOP":
                     head = self.next_offset[head]
@@ -115,9 +117,11 @@ class _ControlFlow(NamedTuple):
     def clauses(self) -> Iterator[int]:
         """Yield the first test of each `try` that has no clause which would catch an interrupt."""
         for start in self.by_offset.values():
+            if start.opname != "PUSH_EXC_INFO":
+                continue
             offset = self.next_offset[start.offset]
             tests = []
-            while start.opname == "PUSH_EXC_INFO" and (test := self._test_of_clause(offset)) is not None:
+            while (test := self._test_of_clause(offset)) is not None:
                 tests.append(test)
                 while self.by_offset[test].opcode not in dis.hasjrel:
                     test = self.next_offset[test]
@@ -130,11 +134,11 @@ class _ControlFlow(NamedTuple):
 
         Return None if no clause starts there, or if the clause catches everything.
         """
-        while (instr := self.by_offset[offset]).opname.startswith(("LOAD_", "BUILD_TUPLE", "EXTENDED_ARG")):
-            if instr.argval == "BaseException":
+        while self.by_offset[offset].opname.startswith(("LOAD_", "BUILD_TUPLE", "EXTENDED_ARG")):
+            if self.by_offset[offset].argval == "BaseException":
                 return None
             offset = self.next_offset[offset]
-        return offset if instr.opname == "CHECK_EXC_MATCH" else None
+        return offset if self.by_offset[offset].opname == "CHECK_EXC_MATCH" else None
 
 
 def _with_exit_offsets(instructions: list[dis.Instruction]) -> Iterator[int]:

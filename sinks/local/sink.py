@@ -127,7 +127,8 @@ class LocalSink(ScheduledSink[LocalOptions], Examined, ChecksMessages):
         elif self._handlers is None:
             raise base.SinkUnavailable("not started: the handlers are not imported yet", unknown=False)
         elif (handler := self._handlers.handler(kind)) is not None:
-            run = (InTask if handler.is_async else InThread)(call, self._runner, identity, handler)
+            run_class = InTask if handler.is_async else InThread
+            run = run_class(call, self._runner, identity, handler)
         else:
             call.end([no_handler(kind).outcome])
             return
@@ -143,7 +144,8 @@ class LocalSink(ScheduledSink[LocalOptions], Examined, ChecksMessages):
             run.fail(error)
 
     def stop(self, call: Call) -> None:
-        if isinstance(run := WATCHER.runs.get(self._identity(call)), Run) and run.call is call:
+        run = WATCHER.runs.get(self._identity(call))
+        if isinstance(run, Run) and run.call is call:
             run.cancel()
 
     def longest_send(self, batch: base.Batch) -> float:

@@ -136,7 +136,8 @@ def find_module(module: str) -> ModuleSpec | None:
     )
     spec = next(filter(None, specs), None)
     for name in submodules:
-        folders: Sequence[str] = list((spec and spec.submodule_search_locations) or ())
+        locations = spec.submodule_search_locations if spec else None
+        folders: Sequence[str] = list(locations or ())
         spec = PathFinder.find_spec(name, folders) if folders else None
     return spec
 
@@ -159,7 +160,8 @@ def _read_module(name: str) -> _Module:
         return _Module(is_opaque=True)
     if spec.origin is None:  # A namespace package has no code.
         return _Module()
-    if not spec.origin.endswith(".py") or (tree := parse(Path(spec.origin))) is None:
+    tree = parse(Path(spec.origin)) if spec.origin.endswith(".py") else None
+    if tree is None:
         return _Module(is_opaque=True)
     return _ModuleParser(name, name if spec.submodule_search_locations else name.rpartition(".")[0]).read(tree)
 
@@ -185,9 +187,11 @@ class _ModuleParser:
                     if isinstance(target, ast.Name):
                         is_first = target.id not in self._constants
                         self._constants[target.id] = self._literal_value(node.value) if is_first else UNKNOWN
-            elif isinstance(node, Function) and (job := self._parse_job(node)) is not None:
-                self._module.jobs[node.name] = job
-                job_count += 1
+            elif isinstance(node, Function):
+                job = self._parse_job(node)
+                if job is not None:
+                    self._module.jobs[node.name] = job
+                    job_count += 1
         if any(_package(origin) == "relay" for origin in self._origins.values()):
             self._module.is_opaque |= sum(map(self._is_decorator, ast.walk(tree))) > job_count
         return self._module
@@ -221,9 +225,9 @@ class _ModuleParser:
     def _parse_job(self, function: Function) -> SourceJob | None:
         """Return the job that a function defines, or None if it is not a job or its kind cannot be determined."""
         decorator = next(iter(function.decorator_list), None)
-        if decorator is None or not self._is_decorator(
-            decorator.func if isinstance(decorator, ast.Call) else decorator
-        ):
+        if decorator is None:
+            return None
+        if not self._is_decorator(decorator.func if isinstance(decorator, ast.Call) else decorator):
             return None
         keywords = decorator.keywords if isinstance(decorator, ast.Call) else []
         declared = {
@@ -240,14 +244,10 @@ class _ModuleParser:
             for parameter, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True)
             if default is None
         ]
-        return SourceJob(
-            kind,
-            f"{self._name}:{function.name}",
-            tuple(parameter.arg for parameter in (*arguments.args, *arguments.kwonlyargs)),
-            () if is_wrapped else tuple(parameter.arg for parameter in required),
-            is_wrapped or arguments.kwarg is not None,
-            declared,
-        )
+        names = tuple(parameter.arg for parameter in (*arguments.args, *arguments.kwonlyargs))
+        required_names = () if is_wrapped else tuple(parameter.arg for parameter in required)
+        takes_any = is_wrapped or arguments.kwarg is not None
+        return SourceJob(kind, f"{self._name}:{function.name}", names, required_names, takes_any, declared)
 
     def _literal_value(self, node: ast.expr) -> Any:
         if isinstance(node, ast.Name):

@@ -42,7 +42,8 @@ class _Tracers:
         self._propagator = TraceContextTextMapPropagator()
         self._application_tracer = self._relay_tracer = trace.get_tracer(trace_export.NAME)
         with suppress(ImportError, ValueError):  # The relay has logged the reason at its start.
-            if not self._application_has_provider() and (provider := trace_export.new_provider(os.environ)) is not None:
+            provider = None if self._application_has_provider() else trace_export.new_provider(os.environ)
+            if provider is not None:
                 self._relay_tracer = provider.get_tracer(trace_export.NAME)
                 WATCHER.at_exit[self] = partial(trace_export.close, provider)
 
@@ -86,7 +87,9 @@ def start_span(message: Message) -> None:
     try:
         with _set_up_lock:
             tracers = _tracers()
-        if tracers is not None and (span := tracers.start(message)) is not None:
+        if tracers is None:
+            return
+        if (span := tracers.start(message)) is not None:
             _current_span.set((message, span))
     except Exception as error:  # noqa: BLE001 - samplers and processors are the application's code
         _log_failure(error)

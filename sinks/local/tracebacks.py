@@ -77,7 +77,9 @@ def format_error(error: BaseException, *, with_text: bool) -> str:
             f"{heading} (most recent call last):\n{_format_frames(frames, max_frames)}{name}{_cut(text, max_length)}"
             for heading, frames, name, text in parts
         ]
-        traceback = "\n\n".join(texts + ["[Further exceptions are left out]"] * (len(chain) > MAX_EXCEPTIONS))
+        if len(chain) > MAX_EXCEPTIONS:
+            texts.append("[Further exceptions are left out]")
+        traceback = "\n\n".join(texts)
         if len(traceback) <= LONGEST_TRACEBACK:
             break
     return traceback[:LONGEST_TRACEBACK]
@@ -127,7 +129,8 @@ def _frames(error: BaseException) -> list[_Frame]:
     frames = [
         frame for frame in frames or vars(error).get(_STACK_ATTRIBUTE, ()) if not frame.file.startswith(_INTERNAL_PATHS)
     ]
-    return frames[next((index for index, frame in enumerate(frames) if frame.may_be_the_application), 0) :]
+    first_index = next((index for index, frame in enumerate(frames) if frame.may_be_the_application), 0)
+    return frames[first_index:]
 
 
 def _package(frame: FrameType) -> str:
@@ -159,7 +162,8 @@ def _format_frames(frames: list[_Frame], max_frames: int) -> str:
         lines.append(f'  File "{_escaped(frame.file)}", line {frame.line}, in {_escaped(frame.function)}\n')
         # Quote only real source files, because generated code, such as a template's, may contain payload data.
         is_source = frame.file.endswith(".py") and os.path.isfile(frame.file)
-        if is_source and (source := linecache.getline(frame.file, frame.line).strip()):
+        source = linecache.getline(frame.file, frame.line).strip() if is_source else ""
+        if source:
             lines.append(f"    {_escaped(source)}\n")
     return "".join(lines)
 
@@ -183,9 +187,9 @@ def _text(error: BaseException, with_text: bool) -> str:
 def _escaped(text: str, max_length: int = MAX_LINE_LENGTH) -> str:
     """Return a text as one short line. A payload must neither forge a line of the log, nor control a terminal."""
     text = text[: max_length + 1]
-    return _cut(
-        text if text.isprintable() else "".join(c if c.isprintable() else repr(c)[1:-1] for c in text), max_length
-    )
+    if not text.isprintable():
+        text = "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)
+    return _cut(text, max_length)
 
 
 def _cut(text: str, max_length: int) -> str:

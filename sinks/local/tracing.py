@@ -94,25 +94,26 @@ if sys.version_info >= (3, 12):
             position = [(frame.f_code, frame.f_lasti) for frame in frames]
             is_blocked = position == self._position and not self.has_moved
             is_changed = is_blocked != self.is_blocked or not self.codes.keys() <= self._known_code_ids
-            self.is_blocked, self.has_moved, self._position, self._known_code_ids = (
-                is_blocked,
-                False,
-                position,
-                set(self.codes),
-            )
+            self._known_code_ids = set(self.codes)
+            self._position = position
+            # The watched thread uses these two flags without the lock, so they change together.
+            self.is_blocked, self.has_moved = is_blocked, False
             _watched_threads.add(self)
             if is_changed:
                 _update_monitoring()
 
         def _end(self) -> None:
-            self.is_blocked, self._position, self._known_code_ids = False, (), set()
+            self._known_code_ids = set()
+            self._position = ()
+            self.is_blocked = False
             _watched_threads.discard(self)
             _update_monitoring()
 
     def _update_monitoring() -> None:
         needed_code: dict[int, tuple[CodeType, frozenset[int]]] = {}
         for code, offsets in (pair for thread in _watched_threads for pair in thread.offsets()):
-            needed_code[id(code)] = code, needed_code.get(id(code), (code, frozenset[int]()))[1].union(offsets)
+            _, known_offsets = needed_code.get(id(code), (code, frozenset[int]()))
+            needed_code[id(code)] = code, known_offsets.union(offsets)
         tool = _tool_id()
         previous_code = _monitored_code.copy()
         _monitored_code.update(needed_code)
@@ -138,12 +139,14 @@ if sys.version_info >= (3, 12):
 
     def _on_instruction(code: CodeType, offset: int) -> object:
         thread: TracedThread | None = getattr(_local, "thread", None)
-        if thread is not None and (step := thread.step) is not None:
-            thread.has_moved = True
-            if thread.is_blocked:
-                thread.wake()
-            if offset in safe_points_of(code).steps:
-                step(sys._getframe(1), offset)
+        if thread is not None:
+            step = thread.step
+            if step is not None:
+                thread.has_moved = True
+                if thread.is_blocked:
+                    thread.wake()
+                if offset in safe_points_of(code).steps:
+                    step(sys._getframe(1), offset)
         entry = _monitored_code.get(id(code))
         return None if entry is None or offset in entry[1] else sys.monitoring.DISABLE
 
@@ -215,7 +218,8 @@ def stacks(thread_id: int | None = None) -> dict[int, list[FrameType]]:
 @contextmanager
 def _without_collection() -> Iterator[None]:
     """Pause garbage collection on Python 3.11, where it can deadlock while another thread's frames are built."""
-    if must_pause_gc := sys.version_info < (3, 12) and gc.isenabled():
+    must_pause_gc = sys.version_info < (3, 12) and gc.isenabled()
+    if must_pause_gc:
         gc.disable()
     try:
         yield

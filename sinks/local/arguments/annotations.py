@@ -95,9 +95,12 @@ def _class_codec(cls: Any, arg_codecs: list[Codec], scope: Scope) -> Codec:
     if cls in scope.codecs_by_class and not arg_codecs:
         return scope.codecs_by_class[cls]  # type: ignore[no-any-return]
     scope = replace(scope, variables=dict(zip(getattr(cls, "__parameters__", ()), arg_codecs, strict=False)))
-    fallback = PlainJson(
-        (int, float) if cls is float else (cls,) if cls.__module__ == "builtins" else (str, int, float)
-    )
+    if cls is float:
+        fallback = PlainJson((int, float))
+    elif cls.__module__ == "builtins":
+        fallback = PlainJson((cls,))
+    else:
+        fallback = PlainJson((str, int, float))
     codec = TEXT_TYPES.get(cls) or model_codec(cls) or _record_codec(cls, scope) or fallback
     if not arg_codecs:
         scope.codecs_by_class[cls] = codec
@@ -108,7 +111,9 @@ def _record_codec(cls: Any, scope: Scope) -> Codec | None:
     """Return the codec of a dataclass, a named tuple or a `TypedDict`."""
     if is_dataclass(cls):
         required = {
-            field.name: field.default is field.default_factory is MISSING for field in fields(cls) if field.init
+            field.name: field.default is MISSING and field.default_factory is MISSING
+            for field in fields(cls)
+            if field.init
         }
         return Dataclass(
             cls,  # type: ignore[arg-type]

@@ -182,7 +182,8 @@ class LiteralValue(Codec):
 
     def decode(self, raw: Any) -> Any:
         for value in self.values:
-            if type(encoded_value := self.encode(value)) is type(raw) and encoded_value == raw:
+            encoded_value = self.encode(value)
+            if type(encoded_value) is type(raw) and encoded_value == raw:
                 return value
         raise Mismatch("expected one of the values of its Literal", is_other_version=True)
 
@@ -354,8 +355,10 @@ class UnionCodec(Codec):
         members = sorted(self.members, key=lambda codec: isinstance(codec, Scalar) and type(raw) is not str)
         # The datetime codec also parses dates, so prefer the codec that would have written exactly this text.
         scalars = [codec for codec in members if isinstance(codec, Scalar)]
-        if len(scalars) > 1 and (exact_codec := next((codec for codec in scalars if codec.round_trips(raw)), None)):
-            members = [codec for codec in members if codec is exact_codec or not isinstance(codec, Scalar)]
+        if len(scalars) > 1:
+            exact_codec = next((codec for codec in scalars if codec.round_trips(raw)), None)
+            if exact_codec is not None:
+                members = [codec for codec in members if codec is exact_codec or not isinstance(codec, Scalar)]
         return self._try_members(members, raw, "decode")
 
     def _try_members(self, members: Sequence[Codec], value: Any, direction: str) -> Any:
@@ -373,7 +376,8 @@ class UnionCodec(Codec):
 
 def check_same(original: Any, restored: Any) -> None:
     """Raise `Mismatch` unless the restored value equals the original. Lists and tuples count as the same type."""
-    if (names := field_names(original)) is not None and type(original) is type(restored):
+    names = field_names(original)
+    if names is not None and type(original) is type(restored):
         for name in (*names, *_private_names_with_default_value(restored)):
             with error_path(f".{name}"):
                 check_same(getattr(original, name, None), getattr(restored, name, None))

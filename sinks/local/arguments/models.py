@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from inspect import signature
@@ -82,7 +82,8 @@ class Model(Codec):
             value = self._load(json.dumps(raw))
         except Exception as error:  # noqa: BLE001 - a validator may raise anything
             raise self._mismatch(error) from None
-        if IS_FROM_MODEL.get() and (unknown_count := self._count_ignored(raw, value)):
+        unknown_count = self._count_ignored(raw, value) if IS_FROM_MODEL.get() else 0
+        if unknown_count:
             raise Mismatch(
                 f"expected the fields of {self._cls.__name__}: {unknown_count} unknown", is_other_version=True
             )
@@ -108,7 +109,8 @@ class Model(Codec):
             for path in fields.values():
                 with suppress(Exception):
                     reduced_model = self._load(json.dumps(_without_key(raw, path)))
-                    ignored_count += self._dump(reduced_model, by_alias=False, exclude_unset=True) == baseline
+                    if self._dump(reduced_model, by_alias=False, exclude_unset=True) == baseline:
+                        ignored_count += 1
         return ignored_count
 
     def _mismatch(self, error: Exception) -> Mismatch:
@@ -145,7 +147,14 @@ class PydanticV1Model(Model):
 
 def _key_paths(raw: Any, prefix: _Path = ()) -> Iterator[_Path]:
     """Yield the path of each key in parsed JSON."""
-    for step, child in raw.items() if type(raw) is dict else enumerate(raw) if type(raw) is list else ():
+    children: Iterable[tuple[str | int, Any]]
+    if type(raw) is dict:
+        children = raw.items()
+    elif type(raw) is list:
+        children = enumerate(raw)
+    else:
+        return
+    for step, child in children:
         if type(step) is str:
             yield (*prefix, step)
         yield from _key_paths(child, (*prefix, step))

@@ -79,7 +79,8 @@ class Plan:
         token = IS_FROM_MODEL.set(True)
         try:
             with error_path(label):
-                if is_plain(value := codec.decode(raw)) and _is_union_with_class(resolve_lazy(codec)):
+                value = codec.decode(raw)
+                if is_plain(value) and _is_union_with_class(resolve_lazy(codec)):
                     raise Mismatch("expected the members and fields of its class", is_other_version=True)
         finally:
             IS_FROM_MODEL.reset(token)
@@ -105,7 +106,8 @@ class Plan:
 
     @cached_property
     def _kwargs_codec(self) -> tuple[bool, Codec]:
-        annotation = evaluate_annotation(self._kwargs_parameter and self._kwargs_parameter.annotation, self._scope)
+        parameter = self._kwargs_parameter
+        annotation = evaluate_annotation(parameter.annotation if parameter else None, self._scope)
         is_unpacked = form_of(annotation) == "Unpack"
         return is_unpacked, resolve_lazy(codec_of(get_args(annotation)[0] if is_unpacked else annotation, self._scope))
 
@@ -127,7 +129,8 @@ def _encode_and_verify(codec: Codec, value: Any) -> tuple[Any, bool]:
         if value is not None:
             codec.decode(value)
         return value, False
-    check_same(value, restored_value := codec.decode(raw))
+    restored_value = codec.decode(raw)
+    check_same(value, restored_value)
     return raw, not is_plain(restored_value)
 
 
@@ -141,17 +144,23 @@ def header_of(arguments: Mapping[str, Any], *, is_typed: bool) -> str:
     entries = []
     for name, value in arguments.items():
         quoted_name = quote(name, safe="")
-        notes = [""] * is_typed + unset_notes(value)
+        notes = unset_notes(value)
+        if is_typed:
+            notes = ["", *notes]
         entries += [quoted_name, *(f"{quoted_name}:{note}" for note in notes)]
     return ",".join(entries)
 
 
 def named_in(header: Any, names: Iterable[str]) -> dict[str, list[str]]:
     """Return the notes of each argument in `names` that the header `TYPED` lists."""
+    if not isinstance(header, str):
+        return {}
     notes_by_name: dict[str, list[str]] = {}
-    for entry in header.split(",") if isinstance(header, str) else ():
+    for entry in header.split(","):
         name, colon, note = entry.strip().partition(":")
-        notes_by_name.setdefault(unquote(name), []).extend([note] if colon else [])
+        notes = notes_by_name.setdefault(unquote(name), [])
+        if colon:
+            notes.append(note)
     return {name: notes_by_name[name] for name in names if name in notes_by_name}
 
 

@@ -34,7 +34,9 @@ def _read_time(text: str) -> time:
 def _write_duration(value: timedelta) -> str:
     length = abs(value)
     seconds = f"{length.seconds}.{length.microseconds:06}".rstrip("0").removesuffix(".")
-    return f"{'-' * (value.days < 0)}P{f'{length.days}D' * bool(length.days)}T{seconds}S"
+    sign = "-" if value.days < 0 else ""
+    days = f"{length.days}D" if length.days else ""
+    return f"{sign}P{days}T{seconds}S"
 
 
 def _read_duration(raw: Any) -> timedelta:

@@ -33,7 +33,9 @@ def restore_unset(value: Any, notes: Iterable[str]) -> None:
     flags_by_path = {
         path: iter(flags) if flags else repeat("1") for path, _, flags in (note.partition(":") for note in notes)
     }
-    for path, name, fields_set in _model_fields(value, "") if flags_by_path else ():
+    if not flags_by_path:
+        return
+    for path, name, fields_set in _model_fields(value, ""):
         if path in flags_by_path and next(flags_by_path[path], "0") == "1":
             fields_set.discard(name)
 
@@ -52,13 +54,10 @@ def _model_fields(value: Any, path: str) -> Iterator[tuple[str, str, set[str]]]:
                 yield field_path, name, fields_set
             yield from _model_fields(getattr(value, name, None), field_path)
     elif isinstance(value, Mapping | Set | list | tuple | deque):
-        # Sort sets, because their iteration order differs between processes.
-        items = (
-            value.values()
-            if isinstance(value, Mapping)
-            else sorted(value, key=repr)
-            if isinstance(value, Set)
-            else value
-        )
+        items: Iterable[Any] = value
+        if isinstance(value, Mapping):
+            items = value.values()
+        elif isinstance(value, Set):
+            items = sorted(value, key=repr)  # The iteration order of a set differs between processes.
         for element in items:
             yield from _model_fields(element, path)
