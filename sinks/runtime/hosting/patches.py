@@ -17,6 +17,7 @@ _MODULES: Final = ("thread", "threading", "queue", "socket", "select", "time")
 def patching_library() -> str | None:
     """Return the name of the library whose patches this process has; None if it has none."""
     for name, module, function in _LIBRARIES:
-        if (is_patched := getattr(sys.modules.get(module), function, None)) and any(map(is_patched, _MODULES)):
+        is_patched = getattr(sys.modules.get(module), function, None)
+        if is_patched and any(map(is_patched, _MODULES)):
             return name
     return None

@@ -37,9 +37,9 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         # Ignore earlier successes, because the contract treats a batch that fails completely as an outage.
         self._failure_classifier.recent_from = time.monotonic()
         cancellation = batch.cancellation
-        checks = count()
         # Make the first request even during a shutdown, as a sink that sends whole batches does.
         if self.capacity().messages > 1:
+            checks = count()
             cancellation = Cancellation(batch.lost, lambda: next(checks) > 0 and batch.stopping())
         jobs = jobs_of(
             self, batch.messages, Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)

@@ -108,7 +108,9 @@ class _Destination:
         if is_accepted:
             recent.byte_limit += call.size / (50 if is_slow else 4)
             if recent.is_limit_tentative:
-                recent.byte_limit, recent.is_limit_tentative, recent.limit_removed_at = math.inf, False, call.ended
+                recent.byte_limit = math.inf
+                recent.is_limit_tentative = False
+                recent.limit_removed_at = call.ended
             return
         has_timed_out = is_slow and any(isinstance(result, AmbiguousFailure | Failed) for result in call.results)
         can_send_less = self.running_bytes > max(SMALL_SEND_BYTES, len(call.messages[0].data))
@@ -156,7 +158,8 @@ class Scheduler:
 
     def new_feed(self, on_due: Callable[[], None]) -> Feed:
         """Return a further feed. `on_due` is called from any thread when its `until_due` has become shorter."""
-        self._feeds.append(feed := Feed(on_due))
+        feed = Feed(on_due)
+        self._feeds.append(feed)
         return feed
 
     # Methods for the owner of a feed.
@@ -181,12 +184,16 @@ class Scheduler:
                     int(self._delivery_rate.count(time.monotonic()) * ahead_s / PREFETCH_S), job_allowance
                 )
             demand = (capacity.calls - self._used_slots) * capacity.messages
-            demand += prefetch_count if top_up or waiting <= prefetch_count // 2 else 0
+            if top_up or waiting <= prefetch_count // 2:
+                demand += prefetch_count
             if (reserver := self._reserver()) is not None:
-                demand = self.free_slots() - (reserver is not feed)
-                if reserver is feed and demand <= 0:
+                demand = self.free_slots()
+                if reserver is not feed:
+                    demand -= 1
+                elif demand <= 0:
                     feed.reserved_until = time.monotonic() + RESERVATION_S
-            fetch_count = max(int(self._has_turn(feed)), min(demand - waiting, job_allowance - feed.waiting))
+            min_count = 1 if self._has_turn(feed) else 0
+            fetch_count = max(min_count, min(demand - waiting, job_allowance - feed.waiting))
             feed.wants_capacity = not fetch_count and len(self._feeds) > 1
             return fetch_count
 
@@ -226,7 +233,8 @@ class Scheduler:
             feed.origins.update(job.origin for job in lanes[:1])
             feed.low_water += len(lanes) // 2
             feed.reserved_until = 0.0
-            calls = self._next_calls(now := time.monotonic())
+            now = time.monotonic()
+            calls = self._next_calls(now)
             self._note_congestion(now)
             due_feeds = self._newly_due(besides=feed)
         self._wake_and_start(due_feeds, calls)
@@ -246,20 +254,14 @@ class Scheduler:
             now = time.monotonic()
             feed.origins = {origin for origin in feed.origins if origin.unstarted}
             overdue_origins = {origin for origin in feed.origins if _is_overdue(origin, now)}
-            for jobs in self._calls.values() if overdue_origins and feed.behind else ():
-                for job in jobs:
-                    if job.origin in overdue_origins and job.next is not None:
-                        self._release_followers(job, None)
-                        # The lane may continue among the waiting jobs of a later origin, which must not overtake.
-                        job_destination = self._destination(job.destination)
-                        if job_destination.capacity.keeps_order:
-                            job_destination.is_halted = True
+            if overdue_origins and feed.behind:
+                self._release_overdue_followers(overdue_origins)
             for destination in list(self._destinations.values()):
-                if not destination.capacity.has_contention and destination.capacity != (
-                    capacity := self._capacity(destination.name)
-                ):
-                    destination.capacity = capacity
-                    self._startable[destination] = None
+                if not destination.capacity.has_contention:
+                    capacity = self._capacity(destination.name)
+                    if destination.capacity != capacity:
+                        destination.capacity = capacity
+                        self._startable[destination] = None
                 if destination.ambiguous_calls and now >= destination.ambiguous_calls[0].ended + RECENT_S:
                     self._close_ambiguous(destination)
                 if destination.is_halted or (
@@ -270,7 +272,8 @@ class Scheduler:
             self._note_congestion(now)
             ended_jobs: list[ScheduledJob] = []
             if early or now >= feed.due_at():
-                ended_jobs, feed.ended, feed.first_end = feed.ended, ended_jobs, math.inf
+                ended_jobs, feed.ended = feed.ended, ended_jobs
+                feed.first_end = math.inf
                 feed.low_water = feed.waiting // 2
                 failure_times = (
                     destination.ambiguous_calls[0].ended
@@ -299,8 +302,8 @@ class Scheduler:
             job.feed = feed
             job.origin = origin
             job.message = message
-            call.origin = origin
-            call.messages = [message]
+            # Other threads read a running call without the lock, so its origin and its message change together.
+            call.origin, call.messages = origin, [message]
             if call not in self._calls:
                 feed.return_now(job)
         feed.on_due()
@@ -374,7 +377,10 @@ class Scheduler:
             if feed.wants_capacity and ((has_free_slot and not feed.ended) or self._has_turn(feed)):
                 feed.wants_capacity = False
                 feed.collect_at = 0.0
-            if feed is not besides and (due_at := feed.due_at()) < feed.announced:
+            if feed is besides:
+                continue
+            due_at = feed.due_at()
+            if due_at < feed.announced:
                 feed.announced = due_at
                 due_feeds.append(feed)
         return due_feeds
@@ -451,7 +457,8 @@ class Scheduler:
         call = ScheduledCall(messages, destination.name, origin, self._end, size, now, on_stuck=self._release_slot)
         self._calls[call] = jobs
         origin.unstarted -= len(jobs)
-        destination.origin, destination.message_bytes = origin, size // len(jobs)
+        destination.origin = origin
+        destination.message_bytes = size // len(jobs)
         self._count_slot(call, destination, 1)
         return call
 
@@ -459,7 +466,8 @@ class Scheduler:
         """Add a call to the load with a `change` of 1, or take it off with -1."""
         destination.running += change
         destination.running_bytes += change * call.size
-        self._used_slots += 0 if destination.capacity.is_apart else change
+        if not destination.capacity.is_apart:
+            self._used_slots += change
         self._running_jobs += change * len(call.messages)
         self._running_bytes += change * call.size
 
@@ -520,7 +528,8 @@ class Scheduler:
             if call in self._stuck_calls:  # Count its slot again, because `_close` frees one.
                 self._stuck_calls.remove(call)
                 self._count_slot(call, self._destination(call.destination), 1)
-            now, destination = time.monotonic(), self._destinations[call.destination]
+            now = time.monotonic()
+            destination = self._destinations[call.destination]
             call.ended = now
             call.results = results
             if is_accepted := DELIVERED in results:
@@ -552,7 +561,8 @@ class Scheduler:
         self._count_slot(call, destination, -1)
         delivered = 0
         for position, job in enumerate(jobs):
-            job.call, result = call, call.results[position]
+            result = call.results[position]
+            job.call = call
             if result is DELIVERED:
                 job.outcome = DELIVERED
                 delivered += 1
@@ -584,7 +594,8 @@ class Scheduler:
     def _note_failure(self, destination: _Destination, outcome: Outcome) -> None:
         if isinstance(outcome, Defer) and outcome.destination in (None, destination.name):
             destination.recent.accepted_end = -math.inf
-            for affected_destination in [destination] if outcome.destination else self._destinations.values():
+            affected_destinations = [destination] if outcome.destination else self._destinations.values()
+            for affected_destination in affected_destinations:
                 self._halt(affected_destination, outcome)
 
     def _halt(self, destination: _Destination, cause: Defer | None) -> None:
@@ -599,7 +610,8 @@ class Scheduler:
         if not lane_continues:
             self._release_followers(job, AFTER_FAILURE)
         next_job, job.next = job.next, None
-        job.feed.behind -= next_job is not None
+        if next_job is not None:
+            job.feed.behind -= 1
         return next_job
 
     def _release_waiting(self, destination: _Destination) -> None:
@@ -608,15 +620,30 @@ class Scheduler:
             job.feed.waiting -= 1
             self._release_job(job, destination.cause)
             self._release_followers(job, destination.cause)
-        for call, jobs in self._calls.items() if destination.capacity.keeps_order else ():
-            for job in jobs if call.destination == destination.name else ():
-                self._release_followers(job, destination.cause)
+        if destination.capacity.keeps_order:
+            for call, jobs in self._calls.items():
+                if call.destination == destination.name:
+                    for job in jobs:
+                        self._release_followers(job, destination.cause)
         destination.is_halted = False
         destination.cause = None
 
+    def _release_overdue_followers(self, overdue_origins: Collection[Origin]) -> None:
+        """Release the jobs that wait behind a running job of these origins."""
+        for jobs in self._calls.values():
+            for job in jobs:
+                if job.origin in overdue_origins and job.next is not None:
+                    self._release_followers(job, None)
+                    # The lane may continue among the waiting jobs of a later origin, which must not overtake.
+                    destination = self._destination(job.destination)
+                    if destination.capacity.keeps_order:
+                        destination.is_halted = True
+
     def _release_followers(self, job: ScheduledJob, cause: Outcome | None) -> None:
         next_job, job.next = job.next, None
-        for follower in next_job.lane() if next_job else ():
+        if next_job is None:
+            return
+        for follower in next_job.lane():
             job.feed.behind -= 1
             follower.next = None
             self._release_job(follower, cause)
@@ -679,9 +706,9 @@ class Scheduler:
         )
         jobs_within_bytes = free_bytes / max(destination.message_bytes, 1)
         # An idle destination has room for at least one job, because only the end of a call unparks more.
-        return int(
-            max(min(free_capacity + destination.delivery_rate.count(now), jobs_within_bytes), not destination.running)
-        ) - len(destination.waiting)
+        min_room = 0 if destination.running else 1
+        room = max(min(free_capacity + destination.delivery_rate.count(now), jobs_within_bytes), min_room)
+        return int(room) - len(destination.waiting)
 
 
 def _acquire_without_convoy(lock: threading.Lock) -> None:
