@@ -66,7 +66,7 @@ class ConfigFile:
     def with_bridge(self, draft: BridgeDraft, name: str, sink: str, *, migrates: bool = False) -> str:
         """Return the file's text with a new bridge, or a new migration of a custom table."""
         schema, table = draft.relation
-        location = {**({} if schema == "public" else {"schema": schema}), "table": table}
+        location = {"table": table} if schema == "public" else {"schema": schema, "table": table}
         keys: dict[str, Any] = {"library": "table", **location, "sink": sink, "native_workers": "none"}
         drafted = draft.written_keys
         keys |= {key: drafted[key] for key in KEY_ORDER if key in drafted} | drafted
@@ -80,9 +80,11 @@ class ConfigFile:
         if drafted.get("message_id") != draft.keys.get("message_id"):
             comments["message_id"] = "See relay docs reference/table.md#message-ids."
         adoption = section(f"adopt.{name}", escaped(keys), comments)
-        return "\n".join(
-            filter(None, [self._named_text(), section(f"sinks.{sink}", draft.sink) * draft.owns_sink, adoption])
-        )
+        sections = [self._named_text()]
+        if draft.owns_sink:
+            sections.append(section(f"sinks.{sink}", draft.sink))
+        sections.append(adoption)
+        return "\n".join(filter(None, sections))
 
     def with_migration(self, name: str, keys: Mapping[str, Any], new_sink: Mapping[str, Any]) -> str:
         """Return the file's text with a new adoption, its cut-over, and its sink unless `new_sink` is empty."""
@@ -133,8 +135,11 @@ class ConfigFile:
         """Replace the file's text, and keep its encoding and line endings."""
         try:
             data = self.path.read_bytes() if self.exists else b""
-            encoding = encoding_of(data).removesuffix("" if data.startswith(codecs.BOM_UTF8) else "-sig")
-            self.path.write_text(text, encoding, newline="\r\n" if "\r\n" in data.decode(encoding) else "\n")
+            encoding = encoding_of(data)
+            if not data.startswith(codecs.BOM_UTF8):
+                encoding = encoding.removesuffix("-sig")
+            newline = "\r\n" if "\r\n" in data.decode(encoding) else "\n"
+            self.path.write_text(text, encoding, newline=newline)
         except OSError as error:
             raise UsageError(f"{self.path}: cannot write the file: {error.strerror}") from error
 
@@ -143,7 +148,8 @@ def with_service(text: str, service: str | None) -> str:
     """Return a file's text with the key `service`, unless it has one. The key follows the file's opening comment."""
     if service is None or "service" in parse_toml(text):
         return text
-    header = match[0] if (match := _OPENING_COMMENT.match(text)) else ""
+    match = _OPENING_COMMENT.match(text)
+    header = match[0] if match else ""
     return f"{header}service = {toml_value(service)}\n\n{text.removeprefix(header)}".rstrip("\n") + "\n"
 
 

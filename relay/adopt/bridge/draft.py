@@ -126,14 +126,17 @@ class BridgeDraft(Draft):
             self.convert_bytes()
             self._doubt_encoded_arguments()
         self.first_due_time = self.keys.get("run_at")
-        if self.is_outbox and (warning := first_warning(self)) != SENDS_BY_ITSELF:
-            self.warning = warning
+        if self.is_outbox:
+            warning = first_warning(self)
+            if warning != SENDS_BY_ITSELF:
+                self.warning = warning
         self._draft_kafka_sink()
 
     def start_from_file(self, keys: Mapping[str, Any]) -> None:
         """Take the settings of an existing bridge. Nothing is inferred again, because the rows have changed."""
         keys, self._id_choice = split_message_id(keys)
-        self.keys, self.file_keys = dict(keys), deepcopy(dict(keys))
+        self.keys = dict(keys)
+        self.file_keys = deepcopy(self.keys)
         # The sink's order is stored in the database, where only `relay apply` changes it.
         self.answered = {*keys, "done", "order", "sink.topic", "sink.order"} - {*STATE_LISTS, "left_behind"}
         self.first_due_time = keys.get("run_at")
@@ -158,7 +161,9 @@ class BridgeDraft(Draft):
             return self.keys.get(setting, "")
         name, _, option = setting.removeprefix(SINK_PREFIX).partition(".")
         value = self.sink.get(name, "")
-        return (value.get(option, "") if isinstance(value, dict) else "") if option else value
+        if not option:
+            return value
+        return value.get(option, "") if isinstance(value, dict) else ""
 
     def answer(self, setting: str, value: Any) -> None:
         """Give a setting the user's value. An empty text removes the setting."""
@@ -169,24 +174,31 @@ class BridgeDraft(Draft):
         self.guesses.pop(setting, None)
         self.doubts.pop(setting, None)
         if not setting.startswith(SINK_PREFIX):
-            self.remove({"kind": "kind_is", "kind_is": "kind"}.get(setting, "") if value != "" else "")
+            if setting in ("kind", "kind_is") and value != "":
+                # These two settings exclude each other.
+                self.remove("kind_is" if setting == "kind" else "kind")
             _put(self.keys, setting, value)
         elif self.owns_sink:
             name, _, option = setting.removeprefix(SINK_PREFIX).partition(".")
-            if option and not isinstance(self.sink.get(name), dict):
-                self.sink[name] = {}
-            _put(self.sink[name] if option else self.sink, option or name, value)
+            if option:
+                if not isinstance(self.sink.get(name), dict):
+                    self.sink[name] = {}
+                _put(self.sink[name], option, value)
+            else:
+                _put(self.sink, name, value)
         elif value != self.value_of(setting):
             raise UsageError(f"{setting}: other messages may use this sink, so edit its section in the file")
 
     @property
     def changes(self) -> dict[str, Any]:
         """The new values of a sent row, by column. It is empty if the row is deleted."""
-        return done if isinstance(done := self.keys.get("done"), dict) else {}
+        done = self.keys.get("done")
+        return done if isinstance(done, dict) else {}
 
     def forget_done(self) -> None:
         """Make it an open question what happens to a sent row."""
-        self.lacks_done |= bool(self.changes)
+        if self.changes:
+            self.lacks_done = True
         self.remove("done")
         self.answered.discard("done")
         self.update = None
@@ -200,14 +212,16 @@ class BridgeDraft(Draft):
     def convert_bytes(self) -> None:
         """Send a binary key or header to Kafka as its bytes, and not as PostgreSQL's text for them."""
         for setting, as_text in (("key", kafka_parts.key_as_text), ("headers", kafka_parts.headers_as_text)):
-            is_open = setting in self.keys.keys() - self.given_settings and not self.is_as_in_file(setting)
+            is_open = setting in self.keys and setting not in self.given_settings and not self.is_as_in_file(setting)
             if self.sink["type"] == "kafka" and is_open:
                 source = self.sql_of(self.keys[setting])
-                if (text := as_text(self.trial, source)) != source:
+                text = as_text(self.trial, source)
+                if text != source:
                     self.keys[setting] = sql(text)
 
     def _doubt_encoded_arguments(self) -> None:
-        if self.sink["type"] != "sidekiq" or (column := self.payload) is None:
+        column = self.payload
+        if self.sink["type"] != "sidekiq" or column is None:
             return
         values = [content.value for content in self.sample.contents(column) if isinstance(content, Parsed)]
         if values and all(map(_is_encoded_array, values)):
@@ -228,15 +242,15 @@ class BridgeDraft(Draft):
     def sampling(self) -> Iterator[psycopg.Connection[Any]]:
         """Open a read-only transaction, in which `sample` and `trial` can be used."""
         with self._reading() as conn:
-            self.sample, self.trial = Sample(conn, self.relation), Trial(conn, self.relation, self.definition)
+            self.sample = Sample(conn, self.relation)
+            self.trial = Trial(conn, self.relation, self.definition)
             yield conn
 
     def _follow_answers(self, before: Self) -> None:
         changed = {name for name in self.keys | before.keys if self.keys.get(name) != before.keys.get(name)}
         where_columns = self.columns_in(self.keys.get("where")) if "where" in self.answered else []
-        if self.keys.get("waiting") and (
-            "waiting" in self.answered or any(column.name == self.keys.get("state") for column in where_columns)
-        ):
+        is_state_in_where = any(column.name == self.keys.get("state") for column in where_columns)
+        if self.keys.get("waiting") and ("waiting" in self.answered or is_state_in_where):
             self.guesses.pop("waiting", None)
             self.guesses.pop("failed", None)
         if changed & {"state", *STATE_LISTS, "done"}:
@@ -250,7 +264,7 @@ class BridgeDraft(Draft):
             self.guesses.pop("headers", None)
         if changed and "left_behind" not in self.answered:
             self._draft_left_behind(before)
-        if "message_id" in self.given_settings - self.keys.keys():
+        if "message_id" in self.given_settings and "message_id" not in self.keys:
             self._id_choice = IdChoice()  # The user has removed the setting.
         elif self.file_keys is None:
             self._id_choice = choose_message_id(self, self.trial, self.former_id_style)
@@ -271,9 +285,9 @@ class BridgeDraft(Draft):
                         self.guesses.pop(name, None)
                 taken_states += value
             elif name == "running" and name not in self.answered:
-                columns = {column.name for column in self.columns_in(value)}
+                changed_columns = {column.name for column in self.columns_in(value)} & self.changes.keys()
                 # The condition still works if a sent row gets one of the marks that it was drafted for.
-                if columns & self.changes.keys() and not columns & self.changes.keys() & before.changes.keys():
+                if changed_columns and changed_columns.isdisjoint(before.changes):
                     self.remove(name)
 
     def _draft_kafka_sink(self) -> None:
@@ -289,7 +303,8 @@ class BridgeDraft(Draft):
             _put(self.sink, "order", "key" if "key" in self.keys else "")
 
     def _used_columns(self) -> list[str]:
-        return [column.name for column in self.columns_in([self.keys | {"left_behind": []}, list(self.changes)])]
+        settings: dict[str, Any] = self.keys | {"left_behind": []}
+        return [column.name for column in self.columns_in([settings, list(self.changes)])]
 
     def _draft_left_behind(self, before: Self) -> None:
         """List the unused columns again. An answer can start to use one, or replace the only setting that did."""

@@ -108,8 +108,10 @@ class Examination:
             self._check_time_zone()
             self._check_update()
             self._check_message()
-            is_counted = previous and _counted_settings(previous.draft) == _counted_settings(self.draft)
-            self.counts: Counts = previous.counts if previous and is_counted else count_rows(conn, self._adoption)
+            if previous and _counted_settings(previous.draft) == _counted_settings(self.draft):
+                self.counts: Counts = previous.counts
+            else:
+                self.counts = count_rows(conn, self._adoption)
             self._check_finished_rows()
 
     def _check_condition(self) -> None:
@@ -137,9 +139,10 @@ class Examination:
         """Ask about a zone that affects only the times that the relay writes or reports, unless all is in UTC."""
         draft = self.draft
         is_settled = "time_zone" in (*draft.answered, *self._guesses, *self._doubts)
-        if "time_zone" not in draft.keys or is_settled or not (zones := condition.local_zones(draft.trial)):
+        if "time_zone" not in draft.keys or is_settled:
             return
-        if zone_of_written_times(draft) is None:
+        zones = condition.local_zones(draft.trial)
+        if zones and zone_of_written_times(draft) is None:
             question = (
                 f"The relay would read and write the table's times in {draft.keys['time_zone']}. A session may get "
                 f"{zones[0]} by default, but Rails and Django connect in UTC. In which zone does your application "
@@ -158,12 +161,15 @@ class Examination:
             return
         for code, text in message.binary_problems(trial, self.table, self._messages):
             self._add_problem(MESSAGE, code, text, code.removeprefix("binary_"))
-        self._warnings[MESSAGE] += filter(None, [message.partition_warning(trial, self.table)])
+        if warning := message.partition_warning(trial, self.table):
+            self._warnings[MESSAGE].append(warning)
 
     def _check_finished_rows(self) -> None:
         conn = self.draft.trial.conn
         if "done" in self.draft.answered and not self.draft.is_as_in_file("done"):
-            self._warnings[DONE] += filter(None, [finished_rows.other_mark_warning(conn, self._adoption, self.counts)])
+            warning = finished_rows.other_mark_warning(conn, self._adoption, self.counts)
+            if warning:
+                self._warnings[DONE].append(warning)
         if not self.proposal.is_new:
             return
         passed_over = passed_over_question(self.counts.passed_over) if self.counts.passed_over else None
@@ -210,7 +216,9 @@ class Examination:
     @property
     def _topics(self) -> list[str]:
         template = getattr(self.sink.options, "topic", None)
-        return self.review.destinations or list(filter(None, [template and template.constant]))
+        if self.review.destinations:
+            return self.review.destinations
+        return [template.constant] if template and template.constant else []
 
     @property
     def _habits(self) -> Habits:
@@ -267,7 +275,8 @@ class Examination:
             problems["refused_rows"] = (
                 f"some rows cannot be sent: {self._in_brokers_terms('; '.join(self.review.refused))}"
             )
-        if self.proposal.is_new and (codes := [difference.code for difference in self.records.differences]):
+        if self.proposal.is_new and self.records.differences:
+            codes = [difference.code for difference in self.records.differences]
             problems["records_differ"] = f"the old poller's records differ from the relay's: {', '.join(codes)}"
         return problems
 
@@ -303,7 +312,7 @@ class Examination:
             if habits.partitioner
             else habits.partition_warning
         )
-        return advice and f"keys would change their partition: {advice}"
+        return f"keys would change their partition: {advice}" if advice else None
 
     @cached_property
     def missing_grants(self) -> list[str]:
@@ -352,7 +361,8 @@ def _load_for_reading(proposal: TableProposal) -> Settings:
     draft = copy(proposal.draft)
     draft.keys = dict(draft.keys)
     for name in ("where", "waiting"):
-        if isinstance(value := draft.keys.get(name), str):
+        value = draft.keys.get(name)
+        if isinstance(value, str):
             draft.keys[name] = without_locks(value)
         elif isinstance(value, dict) and isinstance(value.get("sql"), str):
             draft.keys[name] = value | {"sql": without_locks(value["sql"])}

@@ -92,7 +92,10 @@ def _compare(
 ) -> Comparison:
     sample = samples.of_adoption(database, adoption, settings.name, SAMPLE_ROWS)
     with closing(settings.sink_class(settings.config)) as sink:
-        if not (isinstance(sink, Comparable) and (rows := sample.by_sink[settings.name])):
+        if not isinstance(sink, Comparable):
+            return Comparison()
+        rows = sample.by_sink[settings.name]
+        if not rows:
             return Comparison()
         comparison = sink.compare(rows, (), with_values=with_values, max_records=MAX_RECORDS)
         if any(difference.code == "resend" for difference in comparison.differences):
@@ -108,10 +111,8 @@ def _summary(comparison: Comparison, done_rows: int) -> Records:
         code = difference.code.partition(":")[0]
         if difference.is_accepted or difference.cause in ("unsent", "no_topic") or code == "relayed":
             continue
-        is_changed = code in ("topic", "key", "value", "partition", "header") and difference.cause not in (
-            "extra",
-            "grown",
-        )
+        is_record_part = code in ("topic", "key", "value", "partition", "header")
+        is_changed = is_record_part and difference.cause not in ("extra", "grown")
         # A poller that was interrupted leaves a few rows unmarked, and would also send them again.
         is_unmarked = code == "resend" and not difference.cause and 2 * difference.rows > comparison.compared
         # If the topic is in use, but lacks many of the sent rows, the poller writes something else, or somewhere else.
@@ -128,4 +129,7 @@ def describe(difference: Difference) -> str:
     """Return a line about a difference, with the options that remove it if they are known."""
     options = " ".join(f"--set {shlex.quote(f'sink.{line}')}" for line in (difference.setting or "").splitlines())
     rows = f"{counted(difference.rows, 'row')}, such as {difference.example}"
-    return f"{difference.code} ({rows}): {difference.what}" + (f". To match: {options}" if options else "")
+    text = f"{difference.code} ({rows}): {difference.what}"
+    if options:
+        text += f". To match: {options}"
+    return text

@@ -70,17 +70,21 @@ def _answer_job_part(draft: BridgeDraft, name: str, text: str) -> None:
     value = constant(text)
     column = column_in(draft, text)
     if name in _WHOLE_JOB_FIELDS and column:
-        attributes = (unpack_sidekiq_job if name == "job" else unpack_active_job)(draft, column)
+        attributes = unpack_sidekiq_job(draft, column) if name == "job" else unpack_active_job(draft, column)
         draft.answer("headers", sql(f"{ATTRIBUTES_START}{attributes})"))
         _answer_body(draft, draft.keys["body"])
     elif name == "active_job":
         draft.answer("sink.active_job", text if value is None else value)
     elif name == "retry":
         if value is None:
-            checked_type(draft, f"({text}) + 1", name, NUMBERS)
-        draft.answer("max_attempts", sql(f"({text}) + 1") if value is None else "")
-        if value is not None or draft.sink.get("retry") is False:
-            draft.answer("sink.retry", "" if value is None else value)
+            max_attempts = f"({text}) + 1"
+            checked_type(draft, max_attempts, name, NUMBERS)
+            draft.answer("max_attempts", sql(max_attempts))
+            if draft.sink.get("retry") is False:
+                draft.answer("sink.retry", "")
+        else:
+            draft.answer("max_attempts", "")
+            draft.answer("sink.retry", value)
     elif name == "at":
         _answer_delay(draft, text)
     elif name == "jid":
@@ -125,7 +129,8 @@ def _answer_jid(draft: BridgeDraft, text: str) -> None:
             "jid: expected 24 hex digits in lower case, as Sidekiq generates them, because a jid is the start of the "
             "message's id. To pass another id on, add it to attributes"
         )
-    draft.answer("message_id", sql(f"{JID_START}{text if column_in(draft, text) else f'({text})'}{JID_END}"))
+    jid = text if column_in(draft, text) else f"({text})"
+    draft.answer("message_id", sql(f"{JID_START}{jid}{JID_END}"))
 
 
 def _ask_about_whole_jobs(draft: BridgeDraft) -> None:
@@ -134,7 +139,9 @@ def _ask_about_whole_jobs(draft: BridgeDraft) -> None:
     column = draft.column_of("body")
     given_parts = draft.given_parts
     is_complete = draft.has_whole_jobs or "headers" in given_parts or draft.is_as_in_file("kind", "body")
-    if is_complete or column is None or column != draft.column_of("kind") or draft.sample.contents(column):
+    if is_complete or column is None:
+        return
+    if column != draft.column_of("kind") or draft.sample.contents(column):
         return
     fields = tuple(field for name in ("kind", "body") for field in strings_in(draft.sql_of(draft.keys[name]))[:1])
     for answer, whole_job_fields in _WHOLE_JOB_FIELDS.items():
@@ -161,30 +168,46 @@ def _ask_about_ignored_attributes(draft: BridgeDraft) -> None:
 
 def _answer_part(draft: BridgeDraft, name: str, setting: str, text: str) -> None:
     value = constant(text)
-    column = column_in(draft, text)
-    checked_type(draft, text, name, () if name == "attributes" else TYPES.get(setting, ()))
+    allowed_types = () if name == "attributes" else TYPES.get(setting, ())
+    checked_type(draft, text, name, allowed_types)
     if setting == "kind" and (value == "" or text.lower() == "null"):
         raise UsageError(f"expected a value for {name}, got none")
     if name == "topic" and isinstance(value, str) and draft.owns_sink:
-        draft.answer("sink.topic", value)
-        # The kind is now only one of the relay's own headers, so a row without one must be sent too.
-        if isinstance(draft.keys.get("kind"), str) and (kind := draft.column_of("kind")) and not kind.not_null:
-            draft.set("kind", sql(f"coalesce({kind.quoted}::text, {quoted(draft.table)})"))
-        draft.guesses.pop("kind" if "kind" in draft.keys else "kind_is", None)
+        _answer_fixed_topic(draft, value)
     elif setting == "kind":
-        draft.answer(*(("kind_is", value) if isinstance(value, str) else ("kind", source_of(draft, text))))
+        if isinstance(value, str):
+            draft.answer("kind_is", value)
+        else:
+            draft.answer("kind", source_of(draft, text))
         if name == "topic" and (draft.owns_sink or topic_template(draft.sink) != "{kind}"):
             draft.answer("sink.topic", "{kind}")
     elif setting == "body":
-        _answer_body(draft, arguments_in(column) if column and name == "args" else source_of(draft, text))
-        if sends_bytes(draft.sink) and not (column.type in JSONS if column else text.lower().startswith("json")):
-            draft.set("otherwise", "raw")
+        _answer_payload(draft, name, text)
     elif text.lower() == "null":
         draft.answer(setting, "")
+    elif name == "attributes":
+        draft.answer(setting, sql(f"{ATTRIBUTES_START}{text})"))
     else:
-        draft.answer(setting, sql(f"{ATTRIBUTES_START}{text})") if name == "attributes" else source_of(draft, text))
+        draft.answer(setting, source_of(draft, text))
     if setting == "key":
         propose_order(draft)
+
+
+def _answer_fixed_topic(draft: BridgeDraft, topic: str) -> None:
+    draft.answer("sink.topic", topic)
+    # The kind is now only one of the relay's own headers, so a row without one must be sent too.
+    kind = draft.column_of("kind") if isinstance(draft.keys.get("kind"), str) else None
+    if kind and not kind.not_null:
+        draft.set("kind", sql(f"coalesce({kind.quoted}::text, {quoted(draft.table)})"))
+    draft.guesses.pop("kind" if "kind" in draft.keys else "kind_is", None)
+
+
+def _answer_payload(draft: BridgeDraft, name: str, text: str) -> None:
+    column = column_in(draft, text)
+    _answer_body(draft, arguments_in(column) if column and name == "args" else source_of(draft, text))
+    is_json = column.type in JSONS if column else text.lower().startswith("json")
+    if sends_bytes(draft.sink) and not is_json:
+        draft.set("otherwise", "raw")
 
 
 def _answer_body(draft: BridgeDraft, body: Any) -> None:

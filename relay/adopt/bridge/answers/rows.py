@@ -61,7 +61,9 @@ def confirm_rows(draft: BridgeDraft) -> None:
     """Record that the user means to exclude the other states, which `relay status --check` would otherwise report."""
     state = draft.keys.get("state")
     waiting = draft.keys.get("waiting")
-    if draft.unclear_states and isinstance(state, str) and waiting and "waiting" not in draft.answered:
+    if not draft.unclear_states or "waiting" in draft.answered:
+        return
+    if isinstance(state, str) and waiting:
         draft.answer("waiting", sql(state_condition(draft.definition, state, waiting)))
 
 
@@ -89,30 +91,37 @@ def _distribute(draft: BridgeDraft, terms: list[str]) -> bool:
     Returns whether one of the terms has become `run_at`.
     """
     keys = draft.keys
-    former_run_at = draft.keys.get("run_at")
+    former_run_at = keys.get("run_at")
     if "state" in keys and not draft.known_states:
         draft.known_states = {name: keys.get(name) for name in ("state", "running", "failed")}
     state = draft.known_states.get("state")
     # The time that a poller passes to Sidekiq stays, because the condition leaves that delay to Sidekiq.
     delays = [draft.delay, *map(sidekiq_due_time, draft.definition.columns.values())]
-    times: dict[str, Any] = {"run_at": former_run_at} if former_run_at and former_run_at in delays else {}
+    times: dict[str, Any] = {}
+    if former_run_at and former_run_at in delays:
+        times["run_at"] = former_run_at
     has_due_time = False
     null_columns: list[Column] = []
     state_terms: list[str] = []
     other_terms: list[str] = []
     for term in terms:
         time, zone, allows_null = _passed_time(draft, term) or (None, None, False)
-        setting = "locked_until" if time and source_of(draft, time) == keys.get("locked_until") else "run_at"
-        if time and times.setdefault(setting, source_of(draft, time)) == source_of(draft, time):
-            has_due_time |= setting == "run_at"
+        setting = _assign_time(draft, times, time) if time else None
+        if time and setting:
+            if setting == "run_at":
+                has_due_time = True
             if zone and "time_zone" not in draft.given_settings:
                 draft.answer("time_zone", zone)
-            if not (allows_null or ((column := column_in(draft, time)) and column.not_null)):
+            if not allows_null and _can_be_null(draft, time):
                 other_terms.append(f"{time} is not null")
         elif column := column_in(draft, _null_operand(term)):
             null_columns.append(column)
-        elif term.lower() != "true":
-            (state_terms if isinstance(state, str) and state in names_in(term) else other_terms).append(term)
+        elif term.lower() == "true":
+            continue
+        elif isinstance(state, str) and state in names_in(term):
+            state_terms.append(term)
+        else:
+            other_terms.append(term)
     draft.answer("run_at", times.get("run_at", ""))
     draft.answer("locked_until", times.get("locked_until", ""))
     draft.answer("empty", [column.name for column in null_columns] or "")
@@ -125,12 +134,26 @@ def _distribute(draft: BridgeDraft, terms: list[str]) -> bool:
     return has_due_time
 
 
+def _assign_time(draft: BridgeDraft, times: dict[str, Any], time: str) -> str | None:
+    """Add a time to `times` under its setting, and return that setting; None if it holds another time already."""
+    source = source_of(draft, time)
+    setting = "locked_until" if source == draft.keys.get("locked_until") else "run_at"
+    times.setdefault(setting, source)
+    return setting if times[setting] == source else None
+
+
+def _can_be_null(draft: BridgeDraft, expression: str) -> bool:
+    column = column_in(draft, expression)
+    return column is None or not column.not_null
+
+
 def _ask_about_dropped_delay(draft: BridgeDraft, condition: str) -> None:
     """Ask if the condition does not wait for the proposed due time, because the poller may pass it to Sidekiq."""
     draft.doubts.pop("at", None)
     columns = draft.columns_in(draft.first_due_time)
     is_kept = any(column in draft.columns_in(draft.keys.get("run_at")) for column in columns)
-    if draft.sink["type"] != "sidekiq" or is_kept or not columns or "at" in draft.answered:
+    is_dropped = bool(columns) and not is_kept
+    if draft.sink["type"] != "sidekiq" or not is_dropped or "at" in draft.answered:
         return
     due_time = draft.sql_of(draft.first_due_time)
     advice = f"If your poller passes it to Sidekiq, the answer is: at = {due_time}"
@@ -157,7 +180,8 @@ def _answer_states(draft: BridgeDraft, condition: str) -> None:
     is_list = bool(condition) and _lists_states(condition, state)
     for name in ("running", "failed"):
         # A condition on other columns, such as a lock, holds whichever states wait.
-        if isinstance(current := draft.keys.get(name), dict) and state not in names_in(current["sql"]):
+        current = draft.keys.get(name)
+        if isinstance(current, dict) and state not in names_in(current["sql"]):
             continue
         states = draft.known_states.get(name)
         draft.remove(name)
@@ -171,9 +195,11 @@ def _answer_states(draft: BridgeDraft, condition: str) -> None:
 
 def _lists_states(condition: str, state: object) -> bool:
     """Return whether a condition can be true only for the states that it names."""
-    if len(terms := terms_of(condition)) > 1:
+    terms = terms_of(condition)
+    if len(terms) > 1:
         return any(_lists_states(term, state) for term in terms)
-    if len(branches := split_at(terms[0], "or")) > 1:
+    branches = split_at(terms[0], "or")
+    if len(branches) > 1:
         return all(_lists_states(branch, state) for _, branch in branches)
     words = [name_of(token) or token for token in code_tokens(terms[0]) if not token.startswith("'")]
     return words[:1] == [state] and bool(strings_in(condition)) and set(words[1:]) <= {"=", "in", "(", ",", ")"}
@@ -183,16 +209,23 @@ def _passed_time(draft: BridgeDraft, term: str) -> tuple[str, str | None, bool] 
     """If the term says that a time has passed, return the time's SQL, its zone, and whether null passes too."""
     comparison, *null_tests = sorted((unwrapped(text) for _, text in split_at(term, "or")), key=_null_operand)
     match = re.fullmatch(r'(\w+|"[^"]+"|(?i:coalesce|greatest|least|to_timestamp|)\((.*)\)) ?<=? ?(.+)', comparison)
-    if not (match and (now := CURRENT_TIME.fullmatch(unwrapped(match[3])))):
+    if match is None:
         return None
-    column = column_in(draft, match[1])
-    types = (LOCAL,) if now[1] else TIMES
-    is_time = column.type in types if column else is_one_expression(match[2] or "") and "select" not in names_in(term)
-    if not (is_time and all(_null_operand(test) == match[1] for test in null_tests)):
+    time, arguments, limit = match.groups()
+    now = CURRENT_TIME.fullmatch(unwrapped(limit))
+    if now is None:
         return None
-    if not _fits_setting(draft, comparison, match[1], now[1]):
+    zone = now[1]
+    if column := column_in(draft, time):
+        types = (LOCAL,) if zone else TIMES
+        is_time = column.type in types
+    else:
+        is_time = is_one_expression(arguments or "") and "select" not in names_in(term)
+    if not (is_time and all(_null_operand(test) == time for test in null_tests)):
         return None
-    return match[1], now[1], bool(null_tests)
+    if not _fits_setting(draft, comparison, time, zone):
+        return None
+    return time, zone, bool(null_tests)
 
 
 def _is_setting_in_file(draft: BridgeDraft, time: str) -> bool:
@@ -256,5 +289,7 @@ def _propose_done(draft: BridgeDraft, null_columns: list[Column], other_columns:
     if is_changed or ("done" in draft.answered and not draft.changes):
         return
     draft.forget_done()
-    if len(null_columns) == 1 and null_columns[0].type in TIMES and not (other_columns or draft.lacks_done):
+    if other_columns or draft.lacks_done:
+        return
+    if len(null_columns) == 1 and null_columns[0].type in TIMES:
         draft.set("done", {null_columns[0].name: NOW})

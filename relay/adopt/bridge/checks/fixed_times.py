@@ -46,7 +46,9 @@ def _looks_logged(time: datetime, now: datetime) -> bool:
 def logged_time_warning(condition: str) -> str | None:
     """Describe a comparison whose time may be from a log, although later rows can meet it."""
     comparison = next(filter(has_logged_time, comparisons_in(condition)), None)
-    return comparison and f"the limit in {comparison} never advances. If it stands for the current time, write now()"
+    if comparison is None:
+        return None
+    return f"the limit in {comparison} never advances. If it stands for the current time, write now()"
 
 
 def fixed_time_problem(trial: Trial, options: TableOptions) -> str | None:

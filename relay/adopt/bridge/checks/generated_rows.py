@@ -110,7 +110,9 @@ class RowGenerator:
     def _time(self, clock: datetime) -> datetime:
         """Return a time near the clock, or near another time at which the condition's result may change."""
         choose = self._random.choice
-        origin = choose([*[clock] * 4, clock.replace(day=1, hour=0), self._now, *self.named_times * 2])
+        # An origin that is repeated is chosen more often.
+        origins = [clock] * 4 + [clock.replace(day=1, hour=0), self._now] + self.named_times * 2
+        origin = choose(origins)
         if origin in self.named_times and self._chance(0.2):
             return origin
         time = choose([origin, *self._shifted(origin)])
@@ -134,7 +136,7 @@ class RowGenerator:
     def _time_as(self, type_name: str | None, time: datetime, per_second: int = 1) -> str:
         """Return a time as the text of a value of this type. A JSON object has it under each string of the SQL."""
         if type_name in NUMBER_TYPES:
-            return str(int(time.timestamp()) * per_second + bool(per_second))
+            return str(int(time.timestamp()) * per_second + 1) if per_second else "0"
         # A cast to a type without a zone ignores the offset, and so gives the local time.
         text = time.astimezone(self._zone).isoformat(" ")
         return json.dumps(dict.fromkeys(self._strings, text)) if type_name in JSON_TYPES else text
@@ -147,8 +149,9 @@ def times_in(source: str) -> Iterator[datetime]:
     """Yield the times that SQL has as string constants, without their offsets."""
     for match in filter(None, map(_TIME.match, strings_in(source))):
         with suppress(ValueError):
+            time = datetime.fromisoformat(match[0])
             # Python's calendar ends at the years 1 and 9999, which also stand for "never".
-            if 1900 < (time := datetime.fromisoformat(match[0])).year < 3000:
+            if 1900 < time.year < 3000:
                 yield time
 
 
