@@ -95,13 +95,14 @@ def inspect(database: Database, table: tuple[str, str], slot: str | None, public
         raise refuse(f"{plugins[slot]} ignores publications; stop the writers: see relay docs guides/debezium.md")
     publication = _choose("publication", publication, readable_publications[slot])
     members = database.query(statement("adopt/comparison/debezium/members"), {"publication": publication, "oids": oids})
+    other_slots = [reader for reader in readers if reader != slot and publication in readable_publications[reader]]
     setup = Setup(
         name,
         slot,
         publications[publication],
         published=[member for member, is_outbox, _ in members if is_outbox],
         other_tables=[member for member, is_outbox, _ in members if not is_outbox],
-        other_slots=[reader for reader in readers if reader != slot and publication in readable_publications[reader]],
+        other_slots=other_slots,
         roles_to_grant=roles,
     )
     for member, is_outbox, is_filtered in members:
