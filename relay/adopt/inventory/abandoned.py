@@ -77,7 +77,7 @@ def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
         )
     if options.running:
         running_sql = sql.running()
-    if unlisted_sql is locked_sql is running_sql:
+    if all(condition is _FALSE for condition in (unlisted_sql, locked_sql, running_sql)):
         return None
     fragments = {
         "name": sql.row_name(),
@@ -95,20 +95,15 @@ def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
         for state_name in states
         if state_name
     ]
-    symptoms += [f"{name} set" for columns in locks.values() for name in columns if is_locked]
-    final_state_hint = (
-        f". If such a state is final, list it in failed of [adopt.{adoption.name}]" if any(states) else ""
-    )
-    ordering_note = (
-        "Later rows of their keys wait for those that match the setting 'running', and overtake the others. "
-    )
-    ordering_note = ordering_note if options.key else ""
-    return Abandoned(
-        row_count,
-        f"rows with {' or '.join(symptoms)} are never sent: {row_count:,}, with ids such as {', '.join(ids)}. "
-        f"{ordering_note}"
-        f"Once their poller has stopped, reset them so that they wait again, or mark them as sent{final_state_hint}",
-    )
+    if is_locked:
+        symptoms += [f"{name} set" for columns in locks.values() for name in columns]
+    text = f"rows with {' or '.join(symptoms)} are never sent: {row_count:,}, with ids such as {', '.join(ids)}. "
+    if options.key:
+        text += "Later rows of their keys wait for those that match the setting 'running', and overtake the others. "
+    text += "Once their poller has stopped, reset them so that they wait again, or mark them as sent"
+    if any(states):
+        text += f". If such a state is final, list it in failed of [adopt.{adoption.name}]"
+    return Abandoned(row_count, text)
 
 
 def _lock_columns(table: Table, source: Source) -> list[str]:
@@ -118,10 +113,12 @@ def _lock_columns(table: Table, source: Source) -> list[str]:
     are_locks = all(
         _tests_lock(table, source, column) and options.changes.get(column, NULL) in (NULL, False) for column in columns
     )
+    if not are_locks or source == options.state:
+        return []
     # A lease or another time-dependent condition expires by itself, so it cannot leave a row locked forever.
-    return (
-        columns if are_locks and source not in (options.state, options.locked_until) and not can_change(source) else []
-    )
+    if source == options.locked_until or can_change(source):
+        return []
+    return columns
 
 
 def _tests_lock(table: Table, source: Source, column: str) -> bool:

@@ -62,19 +62,20 @@ def examples(
         if row["kind"] in examples_by_kind or row["body"] is None or len(examples_by_kind) >= MAX_EXAMPLES:
             continue
         job = sampled_job(row)
-        if isinstance(job, Job) and isinstance(content := content_of(adoption, job), Content):
-            example = examples_by_kind[row["kind"]] = Example(job.id, content.kind, key=content.key)
-            try:
-                _fill_example(
-                    example,
-                    sink_instance,
-                    message_of(content, message_headers(adoption, job, content)),
-                    payload=payload,
-                )
-            except Unsendable as error:
-                example.refusal = str(error)
-            except Exception as error:  # noqa: BLE001 - one odd job must not end the inventory
-                example.refusal = f"it could not be encoded ({type(error).__name__})"
+        if not isinstance(job, Job):
+            continue
+        content = content_of(adoption, job)
+        if not isinstance(content, Content):
+            continue
+        example = Example(job.id, content.kind, key=content.key)
+        examples_by_kind[row["kind"]] = example
+        try:
+            message = message_of(content, message_headers(adoption, job, content))
+            _fill_example(example, sink_instance, message, payload=payload)
+        except Unsendable as error:
+            example.refusal = str(error)
+        except Exception as error:  # noqa: BLE001 - one odd job must not end the inventory
+            example.refusal = f"it could not be encoded ({type(error).__name__})"
     return list(examples_by_kind.values())
 
 
@@ -84,7 +85,8 @@ def sampled_job(row: dict[str, Any]) -> Job | SkippedJob:
 
 def _fill_example(example: Example, sink: Sink | None, message: Message, *, payload: bool) -> None:
     name, arguments, headers, retry = preview(sink, message)
-    example.name, example.retry = name, dict(retry)
+    example.retry = dict(retry)
+    example.name = name
     if sink is not None:
         example.destination = sink.destination(message)
         envelope = getattr(sink.config.options, "envelope", "raw")
