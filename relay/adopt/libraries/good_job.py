@@ -134,16 +134,22 @@ class GoodJob(ActiveJobLibrary):
         ]
         if "executions_count" in types:
             changes.append(SQL("executions_count = coalesce(executions_count, 0) + 1"))
-        has_duration = "duration" in self.types("executions")
+        version_parts: dict[str, Composable]
+        if "duration" in self.types("executions"):
+            version_parts = {
+                "duration_column": SQL(", duration"),
+                "duration": SQL(", interval '0'"),
+                "version": sql.Literal("3.30 or later"),
+            }
+        else:
+            version_parts = {"duration_column": SQL(""), "duration": SQL(""), "version": sql.Literal("before 3.30")}
         return {
             **names,
             **{name: part(self, name, **names) for name in ("kind", "attempts", "body", "held")},
             "paused": part(self, "paused", **names) if self.types("settings") else SQL("false"),
             "success": part(self, "success", **names, changes=SQL(", ").join(changes)),
             "direction": SQL("asc" if self.options.smaller_number_is_higher_priority else "desc"),
-            "duration_column": SQL(", duration" if has_duration else ""),
-            "duration": SQL(", interval '0'" if has_duration else ""),
-            "version": sql.Literal("3.30 or later" if has_duration else "before 3.30"),
+            **version_parts,
         }
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
@@ -154,7 +160,7 @@ class GoodJob(ActiveJobLibrary):
         return ("jobs",)
 
     def finishing(self) -> Sequence[str]:
-        executions_step, jobs_step = (
-            ("execution", "finish") if self.options.preserve_job_records else ("delete_executions", "delete")
-        )
-        return (executions_step, jobs_step) if self.types("executions") else (jobs_step,)
+        has_executions = bool(self.types("executions"))
+        if self.options.preserve_job_records:
+            return ("execution", "finish") if has_executions else ("finish",)
+        return ("delete_executions", "delete") if has_executions else ("delete",)

@@ -70,13 +70,17 @@ class Pgmq(Library):
     @classmethod
     def discover(cls, tables: Collection[tuple[str, str]]) -> list[dict[str, Any]]:
         existing_tables = set(tables)
-        return [
-            {**({} if schema == cls.schema else {"schema": schema}), "queue": name[2:]}
-            for schema, name in sorted(existing_tables)
-            if name.startswith("q_")
-            and {(schema, f"a_{name[2:]}"), (schema, "meta")} <= existing_tables
-            and not ((partition := PARTITION.fullmatch(name)) and (schema, partition[1]) in existing_tables)
-        ]
+        queues: list[dict[str, Any]] = []
+        for schema, name in sorted(existing_tables):
+            if not name.startswith("q_"):
+                continue
+            queue = name.removeprefix("q_")
+            has_other_tables = {(schema, f"a_{queue}"), (schema, "meta")} <= existing_tables
+            partition = PARTITION.fullmatch(name)
+            is_partition = partition is not None and (schema, partition[1]) in existing_tables
+            if has_other_tables and not is_partition:
+                queues.append({"queue": queue} if schema == cls.schema else {"schema": schema, "queue": queue})
+        return queues
 
     def adapt(self, found: Tables) -> None:
         self._has_last_read = all("last_read_at" in found.get(table, ()) for table in self.relations().values())
@@ -100,7 +104,9 @@ class Pgmq(Library):
         return {"jobs": (schema, table), "archive": (schema, f"a_{self.options.queue.lower()}")}
 
     def names(self) -> Mapping[str, Composable]:
-        archived_columns = [*self.columns["archive"], *(["last_read_at"] if self._has_last_read else [])]
+        archived_columns = list(self.columns["archive"])
+        if self._has_last_read:
+            archived_columns.append("last_read_at")
         return {
             **with_parts(self, super().names(), "reason"),
             "archived": SQL(", ").join(map(identifier, archived_columns)),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from itertools import accumulate, pairwise
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 _TOKEN: Final = re.compile(
@@ -38,7 +38,15 @@ def code_tokens(source: str) -> list[str]:
 
 def depths_after(tokens: Sequence[str]) -> list[int]:
     """Return the number of parentheses that are open after each token."""
-    return list(accumulate((token == "(") - (token == ")") for token in tokens))  # noqa: S105 - tokens of SQL
+    depths = []
+    depth = 0
+    for lexeme in tokens:
+        if lexeme == "(":
+            depth += 1
+        elif lexeme == ")":
+            depth -= 1
+        depths.append(depth)
+    return depths
 
 
 def substitute(source: str, replacement_of: Callable[[Reference], str | None]) -> str:
@@ -50,7 +58,8 @@ def substitute(source: str, replacement_of: Callable[[Reference], str | None]) -
     copied_up_to = 0
     for index, token in enumerate(tokens):
         name = name_of(token)
-        is_qualified = [*map(str.lower, tokens[max(index - 2, 0) : index])] in (["t", "."], ["pg_catalog", "."])
+        qualifier = [word.lower() for word in tokens[max(index - 2, 0) : index]]
+        is_qualified = qualifier in (["t", "."], ["pg_catalog", "."])
         first = index - 2 if is_qualified else index
         before = tokens[max(first - 2, 0) : first]
         next_token = tokens[index + 1 : index + 2]
@@ -104,7 +113,7 @@ def on_one_line(source: str) -> str:
     """Return SQL without its comments, and with single spaces for the white space between its tokens."""
     tokens = code_matches(source)
     ends = {match.end() for match in tokens}
-    return "".join(" " * (match.start() not in ends) + match[0] for match in tokens).strip()
+    return "".join(match[0] if match.start() in ends else f" {match[0]}" for match in tokens).strip()
 
 
 def without_qualifier(source: str, name: str, replacement: str = "") -> str:
@@ -123,10 +132,11 @@ def parenthesized(source: str) -> str:
 def unwrapped(source: str) -> str:
     """Return an expression without the parentheses around it. A subquery keeps them."""
     source = source.strip()
-    is_wrapped = source[:1] + source[-1:] == "()" and is_one_expression(source[1:-1])
-    return (
-        unwrapped(source[1:-1]) if is_wrapped and name_of(code_tokens(source)[1]) not in ("select", "with") else source
-    )
+    is_wrapped = source.startswith("(") and source.endswith(")") and is_one_expression(source[1:-1])
+    if not is_wrapped:
+        return source
+    is_subquery = name_of(code_tokens(source)[1]) in ("select", "with")
+    return source if is_subquery else unwrapped(source[1:-1])
 
 
 def split_at(source: str, *separators: str) -> list[tuple[str, str]]:
@@ -147,14 +157,19 @@ def top_level_tokens(source: str) -> Iterator[re.Match[str]]:
     depth = 0
     for match in _TOKEN.finditer(source):
         word = match[0].lower()
-        depth += (word in ("(", "[", "case")) - (word in (")", "]", "end"))
+        if word in ("(", "[", "case"):
+            depth += 1
+        elif word in (")", "]", "end"):
+            depth -= 1
         if not depth:
             yield match
 
 
 def conjunction(terms: Sequence[str]) -> str:
     """Join conditions with `and`, and add the parentheses that are needed."""
-    return " and ".join(f"({term})" if len(terms) > 1 and len(split_at(term, "or")) > 1 else term for term in terms)
+    if len(terms) == 1:
+        return terms[0]
+    return " and ".join(f"({term})" if len(split_at(term, "or")) > 1 else term for term in terms)
 
 
 def conjuncts(source: str) -> list[str]:
@@ -163,7 +178,8 @@ def conjuncts(source: str) -> list[str]:
     start = 0
     in_between = False
     for match in top_level_tokens(source):
-        if (word := match[0].lower()) not in ("and", "or", "between"):
+        word = match[0].lower()
+        if word not in ("and", "or", "between"):
             continue
         if word == "or":
             return [source]
@@ -211,7 +227,10 @@ def is_one_expression(source: str) -> bool:
     depth = 0
     tokens = code_tokens(source)
     for lexeme in tokens:
-        depth += (lexeme == "(") - (lexeme == ")")
+        if lexeme == "(":
+            depth += 1
+        elif lexeme == ")":
+            depth -= 1
         if depth < 0 or lexeme in (";", "'", '"'):
             return False
     return depth == 0 and bool(tokens)

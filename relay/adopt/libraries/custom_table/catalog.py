@@ -105,10 +105,10 @@ def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> De
     def rows(name: str) -> list[Any]:
         return conn.execute(statement(f"adopt/libraries/custom_table/catalog/{name}"), {"oid": oid}).fetchall()
 
+    columns = {row[0]: Column(*row) for row in rows("columns")}
+    indexes = [Index(*row) for row in rows("indexes")]
+    checks = [Check(*row) for row in rows("checks")]
+    triggers = [source for (source,) in rows("notifying_triggers")]
     return Definition(
-        is_table, has_row_security, referenced_by, rules, has_custom_casts,
-        {row[0]: Column(*row) for row in rows("columns")},
-        [Index(*row) for row in rows("indexes")],
-        [Check(*row) for row in rows("checks")],
-        [source for (source,) in rows("notifying_triggers")],
-    )  # fmt: skip
+        is_table, has_row_security, referenced_by, rules, has_custom_casts, columns, indexes, checks, triggers
+    )

@@ -43,7 +43,8 @@ def wrong_types(options: TableOptions, table: str, types: Mapping[Source, str]) 
     missing_columns = [source for _, source in sources if isinstance(source, str) and source not in types]
     problems = [f"expected a column {name} in {table}, got none" for name in missing_columns]
     for key, source in sources:
-        allowed_types = TIMES if key == "done" and options.changes.get(str(source)) == NOW else TYPES.get(key, ())
+        is_set_to_now = key == "done" and options.changes.get(str(source)) == NOW
+        allowed_types = TIMES if is_set_to_now else TYPES.get(key, ())
         actual_type = types.get(source)
         name = f"{table}.{source}" if isinstance(source, str) else f"the SQL of {key}"
         if actual_type is not None and allowed_types and actual_type not in allowed_types:
@@ -106,7 +107,9 @@ class Checks:
                 new_value = literal(str(value)) if isinstance(value, int) else self.sql.new_value(column)
                 test = _sql("assignable", column=raw(column), value=new_value)
                 probes.append(("done", _sql("valid", jobs=self._jobs, value=test)))
-        for key, query in [*([("time_zone", _sql("zone"))] if options.time_zone else []), *probes]:
+        if options.time_zone:
+            probes.insert(0, ("time_zone", _sql("zone")))
+        for key, query in probes:
             try:
                 self._execute(query)
             except psycopg.errors.InsufficientPrivilege:
@@ -123,13 +126,16 @@ class Checks:
         if not definition.is_unique(self.sql.id_columns()) or isinstance(options.id, Expression):
             values = COMMA.join(map(raw, options.id_parts)) if self.sql.failing is None else names["id"]
             if duplicate := self._run("shared_id", **names, id_values=values).fetchone():
-                key = next((f", such as id = {key}".replace("'", '"') for key in definition.unique_keys()), "")
-                yield f"id: expected columns that tell all rows of {table} apart{key}, got the id {duplicate[0]} twice"
-        if options.own_message_id and (duplicate := self._run("shared_message_id", **names).fetchone()):
-            yield (
-                f"message_id: expected a unique value for each job, got that of job {duplicate[0]} twice; "
-                "brokers and consumers would drop one of them as a duplicate"
-            )
+                keys = definition.unique_keys()
+                hint = f", such as id = {keys[0]}".replace("'", '"') if keys else ""
+                yield f"id: expected columns that tell all rows of {table} apart{hint}, got the id {duplicate[0]} twice"
+        if options.own_message_id:
+            duplicate = self._run("shared_message_id", **names).fetchone()
+            if duplicate:
+                yield (
+                    f"message_id: expected a unique value for each job, got that of job {duplicate[0]} twice; "
+                    "brokers and consumers would drop one of them as a duplicate"
+                )
         if definition.rules:
             yield f"expected no rules on {table}, got {definition.rules[0]}: a rollback cannot write through a rule"
         params = {"schema": self.table[0], "table": self.table[1], "deletes": not options.changes}
@@ -144,15 +150,17 @@ class Checks:
     def _impossible_states(self, definition: Definition) -> Iterator[str]:
         state = self.sql.options.state
         waiting = self.sql.options.waiting
-        if isinstance(state, str) and isinstance(waiting, tuple):
-            for check in filter(_is_plain, definition.checks):
-                if check.columns == [state] and all(
-                    self._evaluates_to(
-                        "always_false", definition, {state: literal(str(value))}, _constraint_sql(check.sql)
-                    )
-                    for value in waiting
-                ):
-                    yield f"waiting: expected a state that the constraint {check.name} allows, got none"
+        if not (isinstance(state, str) and isinstance(waiting, tuple)):
+            return
+        for check in filter(_is_plain, definition.checks):
+            if check.columns != [state]:
+                continue
+            refuses_all = all(
+                self._evaluates_to("always_false", definition, {state: literal(str(value))}, _constraint_sql(check.sql))
+                for value in waiting
+            )
+            if refuses_all:
+                yield f"waiting: expected a state that the constraint {check.name} allows, got none"
 
     def _refused_changes(self, definition: Definition) -> Iterator[str]:
         changes = self.sql.options.changes
@@ -163,14 +171,12 @@ class Checks:
         new_values = self._constant_changes()
         computed_columns = changes.keys() - new_values.keys()
         for check in filter(_is_plain, definition.checks):
-            is_testable = changes.keys() & check.columns and computed_columns.isdisjoint(check.columns)
+            is_affected = not changes.keys().isdisjoint(check.columns)
+            is_testable = is_affected and computed_columns.isdisjoint(check.columns)
             if is_testable and self._evaluates_to("always_false", definition, new_values, _constraint_sql(check.sql)):
                 yield f"done: expected values that the constraint {check.name} allows, got ones that it refuses"
-        if (
-            changes
-            and not computed_columns
-            and self._evaluates_to("always_true", definition, new_values, self.sql.waiting())
-        ):
+        sets_only_constants = bool(changes) and not computed_columns
+        if sets_only_constants and self._evaluates_to("always_true", definition, new_values, self.sql.waiting()):
             yield "done: expected values after which a job no longer waits, got ones after which it still does"
 
     def _constant_changes(self) -> dict[str, Composable]:
@@ -192,8 +198,9 @@ class Checks:
             )
             for name in definition.columns
         )
+        tested_columns = names_in(test.as_string(self.conn)) & definition.columns.keys()
         # If `test` reads only the changed columns, it can be evaluated even when no job is waiting.
-        needs_no_row = names_in(test.as_string(self.conn)) & definition.columns.keys() <= new_values.keys()
+        needs_no_row = tested_columns <= new_values.keys()
         changed_rows = _sql(
             "changed",
             columns=COMMA.join(columns),

@@ -48,24 +48,29 @@ class DelayColumn(NamedTuple):
 
     def passes_checks(self) -> Composable:
         """Return the condition that the row `t` passes the `checks`."""
-        return (
-            AND.join(_sql("passes", check=raw(Expression(sql=check))) for check in self.checks) if self.checks else TRUE
-        )
+        if not self.checks:
+            return TRUE
+        return AND.join(_sql("passes", check=raw(Expression(sql=check))) for check in self.checks)
 
     def value(self, moment: Composable) -> Composed:
         """Return the SQL of the column's value for the timestamptz `moment`."""
-        form = "zoned" if self.unit is None else "local" if isinstance(self.unit, str) else "number"
+        if self.unit is None:
+            form = "zoned"
+        elif isinstance(self.unit, str):
+            form = "local"
+        else:
+            form = "number"
         return _sql(form, moment=moment, unit=literal(self.unit))
 
 
 def find_delay_column(conn: psycopg.Connection[Any], table: tuple[str, str], sql: Fragments) -> DelayColumn | str:
     """Return the column that a head start can set, or the reason why the table has none. No job is read."""
     options = sql.options
-    reasons = []
     table_params = {"schema": table[0], "table": table[1]}
     # If the column also serves in one of these settings, a delay would change the job's id, key or state, or would keep
     # the job hidden after the delay has ended.
     other_uses = (*options.id_parts, options.key, options.state, *options.empty)
+    reasons = []
     for key, source in (("run_at", options.run_at), ("locked_until", options.locked_until)):
         if source is None:
             continue
@@ -102,15 +107,19 @@ def _candidate_columns(
     """Yield each column that determines the time of `source`, with its format, in order of appearance."""
     words = [source] if isinstance(source, str) else map(name_of, code_tokens(source.sql))
     names = [name for name in dict.fromkeys(words) if name and name in sql.types]
-    zones = [
-        *filter(None, [sql.options.time_zone]),
-        "UTC",
-        *([] if isinstance(source, str) else strings_in(source.sql)),
-    ]
+    zones = [sql.options.time_zone, "UTC"] if sql.options.time_zone else ["UTC"]
+    if not isinstance(source, str):
+        zones += strings_in(source.sql)
     for name in names:
         if (type_name := TYPES.get(sql.types[name])) is None:
             continue
-        units = [None] if type_name == ZONED else zones if type_name == LOCAL else UNITS_PER_SECOND
+        units: Sequence[int | str | None]
+        if type_name == ZONED:
+            units = [None]
+        elif type_name == LOCAL:
+            units = zones
+        else:
+            units = UNITS_PER_SECOND
         for unit in units:
             column = DelayColumn(name, type_name, sql.time(source), unit)
             if isinstance(source, str) or _time_round_trips(conn, table, column, names, sql.options.time_zone):

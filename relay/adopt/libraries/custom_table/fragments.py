@@ -56,37 +56,37 @@ class Fragments:
     def names(self) -> dict[str, Composable]:
         """Return the SQL for the placeholders of `sql/adopt/libraries/table.sql`."""
         options = self.options
-        parts = list(enumerate(self.options.id_parts))
+        due = self._time_condition("past", options.run_at) if options.run_at else TRUE
+        sort_keys = [
+            part("falling" if is_descending else "plain", self._sort_expression(source))
+            for source, is_descending in options.sorting.items()
+        ]
+        id_values = [(_part_name(position), self._value(source)) for position, source in enumerate(options.id_parts)]
         return {
             **self.values(),
             "since": self.time(options.run_at or options.created_at),
             "waiting": self.waiting(),
-            "due": self._time_condition("past", options.run_at) if options.run_at else TRUE,
+            "due": due,
             "running": self.running(),
             "failed": self.among(options.failed),
-            "order": COMMA.join(
-                part("falling" if is_descending else "plain", self._sort_expression(source))
-                for source, is_descending in options.sorting.items()
-            ),
+            "order": COMMA.join(sort_keys),
             "changes": COMMA.join(self._changes()),
             "among_ids": self.among_ids(part("ids")),
             "not_staying": self._id_condition("not_among", part("staying")),
-            "id_parts": COMMA.join(
-                part("id_part", self._value(source), nth=_part_name(position)) for position, source in parts
-            ),
-            "same_id": AND.join(
-                part("same_id_part", self._value(source), nth=_part_name(position)) for position, source in parts
-            ),
+            "id_parts": COMMA.join(part("id_part", value, nth=name) for name, value in id_values),
+            "same_id": AND.join(part("same_id_part", value, nth=name) for name, value in id_values),
             "notify": self._notify(),
         }
 
     def values(self) -> dict[str, Composable]:
         """Return the SQL for each field of a job, by the name of its setting."""
         options = self.options
+        kind = self._text(options.kind) if options.kind else literal(options.kind_is)
+        body = self._value(options.body) if self.types.get(options.body) == "bytea" else self._text(options.body)
         return {
             "id": self._id(),
-            "kind": self._text(options.kind) if options.kind else literal(options.kind_is),
-            "body": self._value(options.body) if self.types.get(options.body) == "bytea" else self._text(options.body),
+            "kind": kind,
+            "body": body,
             "headers": self._text(options.headers),
             "message_id": self._text(options.message_id),
             "queue": self._text(options.queue),
@@ -105,8 +105,10 @@ class Fragments:
     def waiting(self) -> Composable:
         """Return the condition that a row is a job that waits, whether or not it is due."""
         parts = [sql if isinstance(source, str) else self._guarded(sql) for sql, source in self._waiting_parts()]
-        parts += [part("is_set", self._value(self.options.id))] if isinstance(self.options.id, Expression) else []
-        parts += [] if self.failing is None else [self._is_evaluable()]
+        if isinstance(self.options.id, Expression):
+            parts.append(part("is_set", self._value(self.options.id)))
+        if self.failing is not None:
+            parts.append(self._is_evaluable())
         return AND.join(parts or [TRUE])
 
     def waiting_by_source(self) -> dict[Source, Composable]:
@@ -122,16 +124,11 @@ class Fragments:
     def candidates(self) -> Composable:
         """Return a condition that every unfinished job meets. It evaluates no expression, so it cannot fail."""
         options = self.options
-        unguarded_sql = Fragments(self.options, self.types)
         waiting = AND.join([sql for sql, source in self._waiting_parts() if isinstance(source, str)] or [TRUE])
-        state_sources = (
-            options.state,
-            options.running,
-            options.failed,
-            None if options.running else options.locked_until,
-        )
+        state_sources = (options.state, options.running or options.locked_until, options.failed)
         if any(isinstance(source, Expression) for source in state_sources):
             return TRUE
+        unguarded_sql = Fragments(options, self.types)
         return part(
             "unfinished", waiting=waiting, running=unguarded_sql.running(), failed=unguarded_sql.among(options.failed)
         )
@@ -183,7 +180,7 @@ class Fragments:
     def _waiting_parts(self) -> Iterator[tuple[Composable, Source]]:
         """Yield the conditions that a waiting job meets, without guards, each with its column or expression."""
         options = self.options
-        unguarded_sql = Fragments(self.options, self.types)
+        unguarded_sql = Fragments(options, self.types)
         if options.state and isinstance(options.waiting, tuple):
             yield unguarded_sql.among(options.waiting), options.state
         yield from ((part("empty", raw(source)), source) for source in options.empty)
@@ -206,7 +203,8 @@ class Fragments:
     def _sort_expression(self, source: Source) -> Composable:
         # In `order by`, a name alone would mean the output column of that name.
         tokens = code_tokens(source.sql) if isinstance(source, Expression) else []
-        return self._value((name_of(tokens[0]) or source) if len(tokens) == 1 else source)
+        column = name_of(tokens[0]) if len(tokens) == 1 else None
+        return self._value(column or source)
 
     def _text(self, source: Source | None) -> Composable:
         return SQL("null::text") if source is None else part("text", self._value(source))

@@ -45,15 +45,18 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
     order = order or dict.fromkeys(table.sql.id_columns(), False)
 
     def index_of(rows: str, order: Mapping[str, bool], conditions: Sequence[str]) -> NeededIndex:
-        create = statement("adopt/libraries/custom_table/parts/create_index").strip().format(
+        sort_keys = []
+        for source, is_descending in order.items():
+            column = source_sql(definition, source)
+            sort_keys.append(f"{column} desc" if is_descending else column)
+        template = statement("adopt/libraries/custom_table/parts/create_index").strip()
+        create = template.format(
             # PostgreSQL cannot build a partitioned table's index concurrently.
             how="" if table.is_partitioned else "concurrently ",
             table=Identifier(*table.table).as_string(),
-            columns=", ".join(
-                source_sql(definition, source) + " desc" * is_descending for source, is_descending in order.items()
-            ),
+            columns=", ".join(sort_keys),
             where=f" where {' and '.join(conditions)}" if conditions else "",
-        )  # fmt: skip
+        )
         remarks = [f"Finds the {rows}."]
         if table.is_partitioned:
             remarks.append("It blocks writes, unless you first index each partition concurrently.")
@@ -70,19 +73,22 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
     # If the first sort key is an expression, such as a cast, no column index provides that order. Any index on the
     # waiting rows is then accepted.
     first_sort_key = next(iter(options.sorting))
-    if not any(
+    has_index = any(
         _supports_polling(index, options, waiting_conditions, first_sort_key) for index in definition.indexes
-    ) and (waiting_conditions or isinstance(first_sort_key, str)):
+    )
+    if not has_index and (waiting_conditions or isinstance(first_sort_key, str)):
         yield index_of("waiting rows in their order", order, list(waiting_conditions.values()))
     # With a key, each poll also looks for running rows, because they block the later rows of their keys.
+    if not options.key:
+        return
     state = options.state
     running = options.running
     lease = options.locked_until
     leading_columns = {index.columns[0] for index in definition.indexes}
-    if options.key and isinstance(state, str) and isinstance(running, tuple) and running:
+    if isinstance(state, str) and isinstance(running, tuple) and running:
         if not any(_finds_states(index, state, running) for index in definition.indexes):
             yield index_of("running rows", order, [state_condition(definition, state, running)])
-    elif options.key and not running and isinstance(lease, str) and lease not in leading_columns:
+    elif not running and isinstance(lease, str) and lease not in leading_columns:
         yield index_of("leased rows", {lease: False}, [f"{source_sql(definition, lease)} is not null"])
 
 
@@ -114,18 +120,13 @@ def _supports_polling(
     columns = index.columns
     changed_columns = {name for source in waiting_conditions for name in columns_of(source)} & options.changes.keys()
     excludes_finished_rows = not changed_columns or bool(changed_columns & names_in(index.predicate or ""))
-    if (
-        options.state
-        and columns[0] == options.state
-        and isinstance(options.waiting, tuple)
-        and len(options.waiting) == 1
-    ):
+    has_one_waiting_state = isinstance(options.waiting, tuple) and len(options.waiting) == 1
+    if options.state and columns[0] == options.state and has_one_waiting_state:
         columns = columns[1:]
         excludes_finished_rows = True
     elif index.predicate and isinstance(options.state, str) and options.state in names_in(index.predicate):
-        excludes_finished_rows = isinstance(options.waiting, Expression) or _finds_states(
-            index, options.state, options.waiting
-        )
+        waiting = options.waiting
+        excludes_finished_rows = isinstance(waiting, Expression) or _finds_states(index, options.state, waiting)
     return excludes_finished_rows and (isinstance(first_sort_key, Expression) or columns[:1] == [first_sort_key])
 
 

@@ -44,11 +44,12 @@ def unread_large_objects(
     # Other SQL, such as a cast to a number or a function of the user's, is taken to be deliberate.
     if names - {"t", "coalesce", "text", "json", "jsonb", "jsonb_build_object", *definition.columns}:
         return []
-    return [
-        f"body: expected a payload in {column.name}, got the numbers of large objects: use the SQL "
-        f"{content_of(column)}, and see {GUIDE}"
-        for column in definition.columns.values()
-        if column.name in names
-        and (column.name == options.body or words.is_body(column.name))
-        and has_large_objects(conn, table, column)
-    ]
+    problems = []
+    for column in definition.columns.values():
+        is_payload = column.name == options.body or words.is_body(column.name)
+        if column.name in names and is_payload and has_large_objects(conn, table, column):
+            problems.append(
+                f"body: expected a payload in {column.name}, got the numbers of large objects: use the SQL "
+                f"{content_of(column)}, and see {GUIDE}"
+            )
+    return problems

@@ -167,8 +167,9 @@ class TableOptions(LibraryOptions):
     @property
     def sorting(self) -> dict[Source, bool]:
         """The sort keys of the jobs, each mapped to True if it is descending."""
-        sort_keys = self.order or tuple(filter(None, (self.run_at, *self.id_parts)))
-        return dict(map(_split_direction, sort_keys)) if self.order else dict.fromkeys(sort_keys, False)
+        if self.order:
+            return dict(map(_split_direction, self.order))
+        return dict.fromkeys(filter(None, (self.run_at, *self.id_parts)), False)
 
     @property
     def expressions(self) -> list[Expression]:
@@ -179,7 +180,8 @@ class TableOptions(LibraryOptions):
 
     def sources(self) -> Iterator[tuple[str, Source]]:
         """Yield a (setting, source) pair for each column and expression in the settings."""
-        yield from (("order", source) for source in self.sorting if self.order)
+        if self.order:
+            yield from (("order", source) for source in self.sorting)
         for key in (
             *("kind", "queue", "key", "state", "priority", "attempts", "max_attempts", "run_at", "locked_until"),
             *("created_at", "body", "headers"),
@@ -193,7 +195,8 @@ class TableOptions(LibraryOptions):
         yield from (("empty", source) for source in self.empty)
         yield from (("waiting" if source is self.waiting else "where", source) for source in self.conditions)
         for key in ("running", "failed", "notify"):
-            if isinstance(source := getattr(self, key), Expression):
+            source = getattr(self, key)
+            if isinstance(source, Expression):
                 yield key, source
         for column, value in self.changes.items():
             yield "done", column
@@ -220,9 +223,10 @@ class TableOptions(LibraryOptions):
             raise BadOption("id", "at least one column")
         if (self.kind is None) == (self.kind_is is None):
             raise BadOption("kind", "either kind (a column) or kind_is (a constant), but not both")
-        if not isinstance(self.waiting, Expression) and (self.state is None) != (not self.waiting):
+        has_state = self.state is not None
+        if not isinstance(self.waiting, Expression) and has_state != bool(self.waiting):
             raise BadOption("waiting", "both state (a column) and waiting (its values), or neither")
-        if self.state is None and any(states and isinstance(states, tuple) for states in (self.running, self.failed)):
+        if not has_state and any(states and isinstance(states, tuple) for states in (self.running, self.failed)):
             raise BadOption("state", "the column that has these states")
         waiting_sources = [self.state, *self.empty, *self.conditions]
         if self.done != "delete" and not any(columns_of(source) & self.changes.keys() for source in waiting_sources):
@@ -273,6 +277,7 @@ def _split_direction(source: Source) -> tuple[Source, bool]:
     if isinstance(source, str):
         return source.removeprefix("-"), source.startswith("-")
     text, _, last_word = source.sql.strip().rpartition(" ")
-    return (
-        (Expression(sql=text), last_word.lower() == "desc") if last_word.lower() in ("asc", "desc") else (source, False)
-    )
+    direction = last_word.lower()
+    if direction in ("asc", "desc"):
+        return Expression(sql=text), direction == "desc"
+    return source, False

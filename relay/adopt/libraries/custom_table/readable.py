@@ -28,8 +28,10 @@ def now_for(sql: Fragments, source: Source) -> str:
 def has_passed(definition: Definition, sql: Fragments, source: Source) -> str:
     """Return the condition that a time is null or in the past."""
     time = source_sql(definition, source)
-    can_be_null = not (isinstance(source, str) and definition.columns[source].not_null)
-    return f"{time} is null or " * can_be_null + f"{time} <= {now_for(sql, source)}"
+    comparison = f"{time} <= {now_for(sql, source)}"
+    if isinstance(source, str) and definition.columns[source].not_null:
+        return comparison
+    return f"{time} is null or {comparison}"
 
 
 def waiting_terms(definition: Definition, sql: Fragments) -> list[str]:
@@ -40,4 +42,6 @@ def waiting_terms(definition: Definition, sql: Fragments) -> list[str]:
         terms.append(state_condition(definition, options.state, options.waiting))
     terms += [term for condition in options.conditions for term in terms_of(condition.sql)]
     terms += [f"{source_sql(definition, source)} is null" for source in options.empty]
-    return [*terms, has_passed(definition, sql, options.locked_until)] if options.locked_until else terms
+    if options.locked_until:
+        terms.append(has_passed(definition, sql, options.locked_until))
+    return terms

@@ -15,7 +15,8 @@ _CAST: Final = re.compile(r'(?:cast)?[\s(]*(?:t\.)?"?(\w+)"?(?:\s*::|\s+as\s)[\w
 
 def serial_id_warning(message_id: Source | None, types: Mapping[Source, str]) -> str | None:
     """Return a warning if `message_id` is a number. `types` has the SQL types of the columns and expressions."""
-    if isinstance(message_id, Expression) and (cast := _CAST.fullmatch(message_id.sql.strip())):
+    cast = _CAST.fullmatch(message_id.sql.strip()) if isinstance(message_id, Expression) else None
+    if cast:
         message_id = cast[1]
     if message_id is None or types.get(message_id) not in (*NUMBERS, "numeric"):
         return None

@@ -36,7 +36,8 @@ def unsent_columns(table: Table, sink: SinkKeys) -> list[str]:
         return []
     sent_columns = columns_of(options.body)
     headers = [*_header_columns(options.headers), ("queue", options.queue)]
-    for header, source in (*headers, *(("native_id", part) for part in options.id_parts)):
+    headers += [("native_id", part) for part in options.id_parts]
+    for header, source in headers:
         if _delivers_header(sink, header):
             sent_columns |= columns_of(source)
     if format_name != "debezium" or _has_placeholder(sink, "kind"):
@@ -73,14 +74,15 @@ def _delivers_header(sink: SinkKeys, header: str | None) -> bool:
         return True
     if format_name in _FORMATS_WITHOUT_HEADERS:
         # The headers `sidekiq` and `celery` hold the job's own attributes.
-        return header == format_name != "debezium"
+        return format_name != "debezium" and header == format_name
     return format_name != "kafka" or header not in KAFKA_HEADERS
 
 
 def _has_placeholder(sink: SinkKeys, placeholder: str) -> bool:
     """Return whether one of the sink's templates, such as that of its queue, uses the placeholder."""
     defaults = {"queue": "{header.queue}"} if sink["type"] in ("sidekiq", "celery") else {}
-    templates = str([*{**defaults, **sink}.values()])
+    settings = {**defaults, **sink}
+    templates = str(list(settings.values()))
     return f"{{{placeholder}}}" in templates or f"{{{placeholder}:" in templates
 
 

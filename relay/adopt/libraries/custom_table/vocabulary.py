@@ -184,26 +184,33 @@ def looks_like_outbox(table: str, columns: Iterable[str]) -> bool:
 
 def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     """Return whether a table is probably a queue or an outbox, judging by its name and the types of its columns."""
-    names = {plain(column) for column in types}
     name = plain(table)
-    has_body = any(map(is_body, names)) or any(type_name in ("json", "jsonb") for type_name in types.values())
-    has_attempts, has_queue, has_run_at = (not names.isdisjoint(synonyms) for synonyms in (ATTEMPTS, QUEUE, RUN_AT))
-    has_lease = any(LOCKED_UNTIL.search(column) or meaning_of_mark(column) == "running" for column in names)
-    has_state = any(STATE.search(column) or meaning_of_mark(column) == "done" for column in names)
     if _OTHER_NAME.search(name):
         return False
+    names = {plain(column) for column in types}
+    has_body = any(map(is_body, names)) or any(type_name in ("json", "jsonb") for type_name in types.values())
+    has_attempts = not names.isdisjoint(ATTEMPTS)
+    has_queue = not names.isdisjoint(QUEUE)
+    has_run_at = not names.isdisjoint(RUN_AT)
+    has_lease = any(LOCKED_UNTIL.search(column) or meaning_of_mark(column) == "running" for column in names)
+    has_state = any(STATE.search(column) or meaning_of_mark(column) == "done" for column in names)
+    has_worker_columns = has_attempts or has_lease
     if has_body and len(names) <= SMALL_TABLE_COLUMNS and any(LOCK.search(column) for column in names):
         return True
     if has_state and "outbox" in name:
         return True
     if match := _QUEUE_NAME.search(name):
-        return has_body or has_attempts or has_lease or name.endswith("outbox") or match[1] == "queue"
+        is_clear_name = name.endswith("outbox") or match[1] == "queue"
+        return has_body or has_worker_columns or is_clear_name
+    has_job_columns = has_worker_columns or has_run_at
     is_call = not names.isdisjoint(CLEAR_KIND) and (has_state or not names.isdisjoint(BODY))
-    if _QUEUE_WORD.search(name) and has_body and (has_attempts or has_lease or has_run_at or is_call):
+    if _QUEUE_WORD.search(name) and has_body and (has_job_columns or is_call):
         return True
     if re.search("event|message|notification|webhook|mail|publish(ed)?$|outgoing|outbound", name):
         is_addressed = has_queue or not names.isdisjoint(KIND)
-        return has_state and (has_attempts or has_lease or (has_body and is_addressed))
+        is_message = has_body and is_addressed
+        return has_state and (has_worker_columns or is_message)
     if has_body and has_queue:
-        return has_attempts or has_lease or has_run_at
-    return has_attempts and (has_state or has_lease) and (has_body or has_run_at)
+        return has_job_columns
+    tracks_progress = has_state or has_lease
+    return has_attempts and tracks_progress and (has_body or has_run_at)

@@ -33,9 +33,8 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
     # Sorting by the key itself does not change the order within a key.
     first_sort_key = next((source for source in order if source != options.key), order[0])
     counter_columns = find_counters(definition, options)
-    retry_times = sorted(
-        filter(RETRY_TIME.search, map(str.lower, columns_of(options.run_at) & definition.columns.keys()))
-    )
+    due_columns = columns_of(options.run_at) & definition.columns.keys()
+    retry_times = sorted(name.lower() for name in due_columns if RETRY_TIME.search(name.lower()))
     if options.key and retry_times and _text(first_sort_key) in counter_columns:
         return WriteOrder(
             order, f"later rows of a key overtake a row that waits for {retry_times[0]}. To prevent that, remove run_at"
@@ -43,18 +42,20 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
     if options.key in (None, options.id) or _text(first_sort_key) in counter_columns:
         return WriteOrder(order, None)
     remedy = "Use the trigger relay.capture() instead of polling, or add a sequence column"
+    id_column = definition.columns.get(str(options.id))
     if counter_columns:
         remedy = f"For the order of writing, set order = {json.dumps(counter_columns[:1], ensure_ascii=False)}"
     elif options.run_at:
         remedy = "Add a sequence column, and name it in order"
-    elif first_sort_key != options.id and (column := definition.columns.get(str(options.id))) and column.type == "uuid":
-        id_order = json.dumps([column.name], ensure_ascii=False)
-        remedy = f"If {column.name} has UUIDv7 values, order = {id_order} comes closer. {remedy}"
-    reasons = [
-        _SEQUENCE_WARNINGS[str(column.sequence)].format(column.name)
-        for column in _sequence_columns(definition, options)
-    ]
-    reasons = [_misorder_reason(definition, options, first_sort_key), *([] if counter_columns else reasons)]
+    elif first_sort_key != options.id and id_column and id_column.type == "uuid":
+        id_order = json.dumps([id_column.name], ensure_ascii=False)
+        remedy = f"If {id_column.name} has UUIDv7 values, order = {id_order} comes closer. {remedy}"
+    reasons = [_misorder_reason(definition, options, first_sort_key)]
+    if not counter_columns:
+        reasons += [
+            _SEQUENCE_WARNINGS[str(column.sequence)].format(column.name)
+            for column in _sequence_columns(definition, options)
+        ]
     return WriteOrder(
         order,
         f"a key's rows move by {', '.join(map(_text, order))}, which can differ from the order of writing: "
@@ -108,13 +109,15 @@ def _creation_time(definition: Definition, options: TableOptions) -> Source | No
     """Return the creation time to sort by; None if there is none, or if the id is likely to be more exact."""
     columns = definition.columns.values()
     id_column = next((column for column in columns if (column.name,) == options.id_parts), None)
-    # A view's numeric id probably comes from a sequence, although the catalog does not show that.
-    if id_column and (
-        _TIME_BASED_UUID.search(id_column.default or "") or (id_column.type in _NUMBERS and not definition.is_table)
-    ):
+    if id_column and _TIME_BASED_UUID.search(id_column.default or ""):
         return None
+    # A view's numeric id probably comes from a sequence, although the catalog does not show that.
+    if id_column and id_column.type in _NUMBERS and not definition.is_table:
+        return None
+    types: tuple[str, ...] = ("timestamp",)
     # A numeric timestamp may have a coarse resolution, so it is preferred only to a random UUID.
-    types = ("timestamp", *(_NUMBERS if id_column and id_column.type == "uuid" else ()))
+    if id_column and id_column.type == "uuid":
+        types += _NUMBERS
     times = {plain(column.name): column.name for column in columns if column.type.startswith(types)}
     return options.created_at or next((times[name] for name in CREATED_AT if name in times), None)
 

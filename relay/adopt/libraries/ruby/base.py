@@ -66,15 +66,18 @@ class RubyLibrary(Library):
         return sink_type == "sidekiq"
 
     def expected(self) -> Mapping[tuple[str, str], Mapping[str, str]]:
-        return {
-            relation: {
+        expected_tables = {}
+        for table, relation in self.relations().items():
+            types = self.types(table)
+            if not types and table in self.newer_tables:
+                continue
+            newer_columns = self.newer_columns.get(table, ())
+            expected_tables[relation] = {
                 column: type_name
                 for column, type_name in self.columns[table].items()
-                if column in self.types(table) or column not in self.newer_columns.get(table, ())
+                if column in types or column not in newer_columns
             }
-            for table, relation in self.relations().items()
-            if self.types(table) or table not in self.newer_tables
-        }
+        return expected_tables
 
     def time_column(self) -> TimeColumn | None:
         column = super().time_column()
@@ -85,14 +88,13 @@ class RubyLibrary(Library):
         # Negate each rule separately, because the planner cannot estimate the selectivity of a CASE expression.
         ordinary: list[Composable] = [SQL("not ({})").format(rule.condition) for rule in rules]
         reasons = [SQL("when ({}) is not false then {}").format(rule.condition, Literal(rule.reason)) for rule in rules]
-        zones = {
-            f"zone_{column}" if table == "jobs" else f"zone_{table}_{column}": SQL(
-                "" if self._has_zone(table, column) else "at time zone %(time_zone)s"
-            )
-            for table, columns in self.columns.items()
-            for column, type_name in columns.items()
-            if type_name == TIME
-        }
+        zones = {}
+        for table, columns in self.columns.items():
+            prefix = "zone" if table == "jobs" else f"zone_{table}"
+            for column, type_name in columns.items():
+                if type_name == TIME:
+                    has_zone = self._has_zone(table, column)
+                    zones[f"{prefix}_{column}"] = SQL("" if has_zone else "at time zone %(time_zone)s")
         return {
             **super().names(),
             **zones,

@@ -75,8 +75,7 @@ def read_object(text: str, name: str) -> RubyObject:
 
     Raises:
         Unreadable: the text is not valid YAML for such an object; it contains a symbol, a date or another object; or it
-            is
-            larger than `LARGEST` or deeper than `DEEPEST`.
+            is larger than `LARGEST` or deeper than `DEEPEST`.
     """
     if len(text) > LARGEST:
         raise Unreadable(f"{len(text)} characters of YAML; at most {LARGEST} are read")
@@ -218,8 +217,10 @@ def _plain_scalar(text: str) -> Any:
         return False
     if _INTEGER.fullmatch(text):
         return int(text)
-    if _FLOAT.fullmatch(text) and abs(number := float(text)) != float("inf"):
-        return number
+    if _FLOAT.fullmatch(text):
+        number = float(text)
+        if abs(number) != float("inf"):
+            return number
     if _NOT_TEXT.fullmatch(text) or _is_date(text) or _is_time(text):
         raise Unreadable("a symbol, a date, a time or a number in another notation than Ruby writes")
     return text
@@ -240,4 +241,6 @@ def _is_time(text: str) -> bool:
     if (match := _TIME.fullmatch(text)) is None:
         return False
     month, day, hour, minute, second = map(int, match.groups())
-    return 1 <= month <= 12 and 1 <= day <= 31 and (hour, minute, second) <= (24, 0, 0) and minute < 60 and second <= 60
+    if not (1 <= month <= 12 and 1 <= day <= 31):
+        return False
+    return (hour, minute, second) <= (24, 0, 0) and minute < 60 and second <= 60
