@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import count
 from typing import Any, Final, NamedTuple
 
 import psycopg
@@ -50,7 +49,8 @@ class CaptureMetadata(NamedTuple):
 
 def read_metadata(conn: psycopg.Connection[Any], table: tuple[str, str]) -> CaptureMetadata:
     cursor = conn.execute(statement("adopt/planning/capture/metadata"), {"schema": table[0], "table": table[1]})
-    return CaptureMetadata(*cursor.fetchone() or ())
+    row = cursor.fetchone()
+    return CaptureMetadata(*row) if row else CaptureMetadata()
 
 
 def check_arguments(conn: psycopg.Connection[Any], table: tuple[str, str], arguments: Sequence[str]) -> str | None:
@@ -72,18 +72,19 @@ def plan_capture(
     schema, name = adoption.adapter.table
     names = {"table": Identifier(schema, name), "function": Identifier(schema, f"relay_sent_{name}")}
     grants = "Grant relay_writer to the table's owner, and to every role that inserts"
-    finish: Composable = SQL(" ").join(
-        _part("mark", column=Identifier(column), value=_new_value(definition, options, column))
-        for column in options.changes
-    )
-    if not options.changes:
-        # A BEFORE trigger could drop the row, but ORMs fail if an insert reports no row.
-        stored_id, new_id = (
-            COMMA.join(Identifier(row, column) for column in adoption.adapter.identity()) for row in ("t", "new")
+    finish: Composable
+    if options.changes:
+        finish = SQL(" ").join(
+            _part("mark", column=Identifier(column), value=_new_value(definition, options, column))
+            for column in options.changes
         )
+    else:
+        # A BEFORE trigger could drop the row, but ORMs fail if an insert reports no row.
+        stored_id = COMMA.join(Identifier("t", column) for column in adoption.adapter.identity())
+        new_id = COMMA.join(Identifier("new", column) for column in adoption.adapter.identity())
         finish = _part("delete", stored=stored_id, new=new_id, **names)
         grants += ", which also needs SELECT and DELETE on the table"
-    quote: Any = next(tag for length in count() if (tag := f"${'_' * length}$") not in finish.as_string())
+    quote: Any = _dollar_quote(finish.as_string())
     arguments = _arguments(definition, options)
     if problem := check_arguments(conn, adoption.adapter.table, arguments):
         return Capture([f"The {problem}."])
@@ -95,21 +96,29 @@ def plan_capture(
     return Capture([], cautions, arguments, switch.as_string(), _part("rollback", **names).as_string())
 
 
+def _dollar_quote(body: str) -> str:
+    """Return a dollar quote that does not occur in a function's body."""
+    tag = ""
+    while f"${tag}$" in body:
+        tag += "_"
+    return f"${tag}$"
+
+
 def _obstacles(adoption: AdoptionSettings, definition: Definition, metadata: CaptureMetadata) -> Iterator[str]:
     options: TableOptions = adoption.adapter.options
-    columns = definition.columns.keys()
     sources = {"kind": options.kind, "key": options.key, "body": options.body}
     if options.own_message_id:
         sources["message_id"] = options.own_message_id
     for setting, source in sources.items():
         if not _column(definition, source):
             yield f"The trigger only copies columns, and {setting} is not a plain column."
-    if due_columns := sorted(
-        column for column in columns_of(options.run_at) & columns if not words.RETRY_TIME.search(column.lower())
-    ):
+    time_columns = columns_of(options.run_at) & definition.columns.keys()
+    due_columns = sorted(column for column in time_columns if not words.RETRY_TIME.search(column.lower()))
+    if due_columns:
         yield f"The trigger would send a delayed row at once, without waiting for {', '.join(due_columns)}."
     filters = sorted(filter_columns(definition, options))
-    if filters := filters + [setting for setting in ("queues", "kinds", "stay_if") if getattr(adoption, setting)]:
+    filters += [setting for setting in ("queues", "kinds", "stay_if") if getattr(adoption, setting)]
+    if filters:
         yield f"The trigger would also send the rows that are left out by {', '.join(filters)}."
     if metadata.is_subscribed:
         yield "The trigger does not fire for the rows that a subscription writes."
@@ -140,12 +149,12 @@ def _column(definition: Definition, source: Source | None) -> str | None:
 
 
 def _arguments(definition: Definition, options: TableOptions) -> list[str]:
-    id_source = options.own_message_id or (options.id if isinstance(options.id, str) else None)
+    id_column = options.id if isinstance(options.id, str) else None
+    id_source = options.own_message_id or id_column
     sources = {"id": id_source, "kind": options.kind, "key": options.key, "payload": options.body}
     header_columns = [column for column in definition.columns if column in columns_of(options.headers)]
-    if headers := [
-        column for column in header_columns if column == options.headers or words.plain(column) in words.HEADERS
-    ]:
+    headers = [column for column in header_columns if column == options.headers or words.plain(column) in words.HEADERS]
+    if headers:
         sources["headers"] = headers[0]
     columns = {name: _column(definition, source) or "" for name, source in sources.items()}
     return [f"{name}={column}" for name, column in columns.items() if name != column or name not in ("id", "payload")]

@@ -37,20 +37,26 @@ def _initial_value(draft: Draft, counter: Column) -> int | None:
     most_common_value = next(iter(values), None)
     # A high value can mean an exhausted job whose counter counts up, or a new job whose counter counts down. Without an
     # error column, the sample cannot distinguish the two.
-    may_be_exhausted = not no_error_conditions and (
-        default == 0 or not _counts_retries(counter) or draft.matching(words.MAX_ATTEMPTS, NUMBERS)
-    )
-    if most_common_value is not None and most_common_value > 1:
-        return most_common_value if most_common_value == max(values) and not may_be_exhausted else default or None
-    # Some workers increment the counter when an attempt starts, so a sampled value of 1 also suggests a start at 0.
-    return 0 if default is None and most_common_value is not None else default
+    has_limit_column = bool(draft.matching(words.MAX_ATTEMPTS, NUMBERS))
+    may_count_up = default == 0 or not _counts_retries(counter) or has_limit_column
+    may_be_exhausted = may_count_up and not no_error_conditions
+    if most_common_value is None:
+        return default
+    if most_common_value <= 1:
+        # Some workers increment the counter when an attempt starts, so a sampled value of 1 also suggests a start at 0.
+        return 0 if default is None else default
+    if most_common_value == max(values) and not may_be_exhausted:
+        return most_common_value
+    return default or None
 
 
 def _in_states(draft: Draft, key: str) -> list[Composable]:
     """Return the condition that a row is in one of the states of the setting `key`; empty if it lists no states."""
     state = draft.column_of("state")
     states = draft.keys.get(key)
-    return [condition("is_among", state, values=states)] if state and states and isinstance(states, list) else []
+    if state and states and isinstance(states, list):
+        return [condition("is_among", state, values=states)]
+    return []
 
 
 def _counts_retries(column: Column) -> bool:
@@ -88,20 +94,22 @@ def _draft_up_counter(draft: Draft, attempts: Column, *, is_clear: bool) -> None
         # Every job gets a first attempt. A limit of 0 or -1 means either no retries or no limit.
         test = f"{attempts_sql} = 0 or {attempts_sql} {operator} {limit_column.quoted}"
         draft.add_condition(test if limit_column.not_null else f"({test}) is not false")
-    if not {"failed", "state", "empty"} & draft.keys.keys():
+    if draft.keys.keys().isdisjoint(("failed", "state", "empty")):
         draft.set("failed", sql(f"{attempts_sql} > 0 and {attempts_sql} >= {limit_column.quoted}"))
 
 
 def _draft_implicit_limit(draft: Draft, attempts: Column, index_predicates: list[str]) -> None:
     """Infer `max_attempts` without a column: from an index predicate, or from a count that all failed jobs share."""
-    if index_predicates and (
-        match := re.search(rf"(?<!\w){re.escape(attempts.quoted)} <(=?) (\d+)", index_predicates[0])
-    ):
-        limit = int(match[2]) + bool(match[1])
+    predicate = index_predicates[0] if index_predicates else ""
+    if match := re.search(rf"(?<!\w){re.escape(attempts.quoted)} (<=?) (\d+)", predicate):
+        limit = int(match[2])
+        if match[1] == "<=":
+            limit += 1
         evidence = "as an index suggests"
-    elif (failed_conditions := _in_states(draft, "failed")) and len(
-        counts := draft.sample.numbers(attempts, *failed_conditions)
-    ) == 1:
+    elif failed_conditions := _in_states(draft, "failed"):
+        counts = draft.sample.numbers(attempts, *failed_conditions)
+        if len(counts) != 1:
+            return
         limit = next(iter(counts))
         evidence = "like the failed ones"
     else:

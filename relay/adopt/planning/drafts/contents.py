@@ -35,36 +35,36 @@ def draft_id(draft: Draft) -> None:
         for column in definition.columns.values()
         if column.type == "uuid" and definition.is_unique([column.name])
     ]
-    candidates = [
-        column
-        for column in draft.matching(words.MESSAGE_ID)
-        if definition.is_unique([column.name]) or (column.type == "uuid" and draft.sample.spread(column).top_count <= 1)
-    ]
+    candidates = [column for column in draft.matching(words.MESSAGE_ID) if _may_be_unique(draft, column)]
     if id_column := next(draft.mark_used([*uuids, *candidates]), None):
         is_clear = definition.is_unique([id_column.name]) or draft.sample.spread(id_column).is_unique
         question = f"Does each row have a different {id_column.name}? Consumers drop a message whose id they have seen."
         draft.set("message_id", id_column.name, None if is_clear else question)
 
 
+def _may_be_unique(draft: Draft, column: Column) -> bool:
+    if draft.definition.is_unique([column.name]):
+        return True
+    return column.type == "uuid" and draft.sample.spread(column).top_count <= 1
+
+
 def draft_contents(draft: Draft) -> None:
     """Add the settings for a job's contents to `draft`, and list the columns that remain. Call this last."""
-    kind = _draft_kind(draft)
-    topics = [*draft.matching(words.TOPIC, TEXTS), *draft.matching(words.LIKE_TOPIC if draft.is_outbox else (), TEXTS)]
+    has_kind = _draft_kind(draft) is not None
+    topics = draft.matching(words.TOPIC, TEXTS)
+    if draft.is_outbox:
+        topics += draft.matching(words.LIKE_TOPIC, TEXTS)
     if column := next(draft.mark_used([*draft.matching(words.QUEUE, TEXTS), *topics]), None):
         draft.set("queue", column.name)
-        if not {"state", "failed", "where"} & draft.keys.keys():
+        if draft.keys.keys().isdisjoint(("state", "failed", "where")):
             draft.hint("queue", "Does one of the queues keep failed jobs? Then leave it out with where.")
     _draft_key(draft)
     draft.set_column("priority", words.PRIORITY, NUMBERS)
-    body = draft.payload = _draft_body(draft)
-    if kind is None and not (body and _draft_kind_from_body(draft, body)):
-        # A nullable column such as `worker` may name the claiming process instead, so require NOT NULL.
-        kind_column = next(
-            draft.mark_used(column for column in draft.matching(words.LIKE_KIND, TEXTS) if column.not_null), None
-        )
-        name = kind_column.name if kind_column else draft.keys.get("queue")
-        question = "Does this say what kind of message a row is? If not, set kind to the column that has it."
-        draft.set("kind" if name else "kind_is", name or draft.table, question)
+    draft.payload = _draft_body(draft)
+    if not has_kind and draft.payload:
+        has_kind = _draft_kind_from_body(draft, draft.payload)
+    if not has_kind:
+        _guess_kind(draft)
     _draft_headers(draft)
     useful_columns = [
         name for name, column in draft.unused_columns.items() if _is_useful(column) and name not in draft.id_columns
@@ -85,13 +85,14 @@ def draft_contents(draft: Draft) -> None:
 
 def draft_topic(draft: Draft, template: str) -> None:
     """Use the topic column as the event's kind, for a sink that derives the topic from `template`."""
-    keys = draft.keys
     topic = draft.column_of("queue")
-    kind = draft.keys.get("kind")
-    if not (draft.is_outbox or (topic and words.TOPIC.search(words.plain(topic.name)))):
+    has_topic_column = topic is not None and _names_topic(topic.name)
+    if not (draft.is_outbox or has_topic_column):
         return
-    is_kind_topic = isinstance(kind, str) and words.TOPIC.search(words.plain(kind))
-    if topic and kind and kind != topic.name and not is_kind_topic and "{header.queue" not in template:
+    kind = draft.keys.get("kind")
+    is_kind_topic = isinstance(kind, str) and _names_topic(kind)
+    sink_gets_topic = is_kind_topic or "{header.queue" in template
+    if topic and kind and kind != topic.name and not sink_gets_topic:
         # Consumers still need the event's type, so it becomes a header.
         if isinstance(kind, str):
             add_header(draft, draft.definition.columns[kind])
@@ -99,17 +100,22 @@ def draft_topic(draft: Draft, template: str) -> None:
         draft.set("kind", topic.name)
     if draft.is_bridge:
         return
-    source = keys.get("kind") or keys["kind_is"]
+    source = draft.keys.get("kind") or draft.keys["kind_is"]
     draft.notes.append(
         f'Which topic do the events go to today? The sink sends them to "{template}", and their kind is '
         f"{source if isinstance(source, str) else source['sql']}. If that is wrong, change kind, or add another sink."
     )
 
 
+def _names_topic(column: str) -> bool:
+    return bool(words.TOPIC.search(words.plain(column)))
+
+
 def add_header(draft: Draft, column: Column) -> None:
     """Add a column to the drafted headers."""
     parts = [_header_object([column])]
-    if isinstance(headers := draft.keys.get("headers"), str):
+    headers = draft.keys.get("headers")
+    if isinstance(headers, str):
         parts.append(_stored_headers_sql(draft.definition.columns[headers]))
     elif headers:
         parts.append(headers["sql"])
@@ -130,13 +136,28 @@ def _draft_kind(draft: Draft) -> Column | None:
     return column
 
 
+def _guess_kind(draft: Draft) -> None:
+    """Draft the kind of a table in which neither a column's name nor the payload shows it."""
+    # A nullable column such as `worker` may name the claiming process instead, so require NOT NULL.
+    candidates = [column for column in draft.matching(words.LIKE_KIND, TEXTS) if column.not_null]
+    column = next(draft.mark_used(candidates), None)
+    name = column.name if column else draft.keys.get("queue")
+    question = "Does this say what kind of message a row is? If not, set kind to the column that has it."
+    if name:
+        draft.set("kind", name, question)
+    else:
+        draft.set("kind_is", draft.table, question)
+
+
 def _draft_key(draft: Draft) -> None:
     """Draft the setting `key`.
 
     A cut-over moves either all jobs of a key or none, so a column with few values would skew the rollout percentage.
     """
-    if "key" in draft.keys or (column := next(iter(draft.matching(words.KEY)), None)) is None:
+    candidates = draft.matching(words.KEY)
+    if "key" in draft.keys or not candidates:
         return
+    column = candidates[0]
     spread = draft.sample.spread(column)
     name = column.name
     # Outside an outbox, a column named just `key` often holds the name of a queue.
@@ -195,19 +216,20 @@ def _draft_body(draft: Draft) -> Column | None:
         column for column in draft.unused_columns.values() if _is_useful(column) and column.name not in draft.id_columns
     ]
     candidates = _payload_columns(draft, data_columns)
-    likely_columns = candidates[:1] or [
-        column for column in data_columns if words.is_body(column.name) or len(data_columns) == 1
-    ]
+    if candidates:
+        likely_columns = candidates[:1]
+    elif len(data_columns) == 1:
+        likely_columns = data_columns
+    else:
+        likely_columns = [column for column in data_columns if words.is_body(column.name)]
     if large_object_column := next(draft.mark_used(filter(draft.sample.has_large_objects, likely_columns)), None):
         question = f"Is the large object the whole payload, in JSON, and may the relay read it? {large_objects.GUIDE}"
         draft.set("body", sql(large_objects.content_of(large_object_column)), question)
         return None
-    if not candidates or {words.plain(column.name) for column in candidates} >= {"args", "kwargs"}:
-        parts = list(
-            draft.mark_used(
-                column for column in candidates or data_columns if not draft.sample.has_large_objects(column)
-            )
-        )
+    has_split_arguments = {"args", "kwargs"} <= {words.plain(column.name) for column in candidates}
+    if not candidates or has_split_arguments:
+        columns = candidates or data_columns
+        parts = list(draft.mark_used(column for column in columns if not draft.sample.has_large_objects(column)))
         draft.set("body", sql(_json_object(parts)), "Is this the payload that your consumers expect?")
         return None
     column = next(draft.mark_used(candidates))
@@ -215,7 +237,8 @@ def _draft_body(draft: Draft) -> Column | None:
     if column.not_null:
         draft.set("body", column.name)
     else:
-        draft.set("body", sql(f"coalesce({column.quoted}, {quoted('{}' if is_json else '')})"))
+        empty_payload = "{}" if is_json else ""
+        draft.set("body", sql(f"coalesce({column.quoted}, {quoted(empty_payload)})"))
     if len(candidates) > 1:
         draft.ask("body", f"Is the whole payload in {column.name}, and none of it in {candidates[1].name}?")
     if not is_json:
@@ -225,7 +248,8 @@ def _draft_body(draft: Draft) -> Column | None:
 
 def draft_format(draft: Draft, *, sends_bytes: bool) -> None:
     """Handle a payload column whose format is unknown, because it has neither a JSON type nor values."""
-    if (column := draft.payload) is None or column.type in JSONS or draft.sample.contents(column):
+    column = draft.payload
+    if column is None or column.type in JSONS or draft.sample.contents(column):
         return
     if sends_bytes:
         draft.set("otherwise", "raw")
@@ -238,13 +262,8 @@ def draft_format(draft: Draft, *, sends_bytes: bool) -> None:
 def _draft_kind_from_body(draft: Draft, body: Column) -> bool:
     """Draft the setting `kind` from a field that most sampled payloads have. Returns False if there is none."""
     values = [content.value for content in draft.sample.contents(body) if isinstance(content, Parsed)]
-    fields = [
-        name
-        for payload in values
-        if isinstance(payload, dict)
-        for name, value in payload.items()
-        if isinstance(value, str)
-    ]
+    objects = [value for value in values if isinstance(value, dict)]
+    fields = [name for payload in objects for name, value in payload.items() if isinstance(value, str)]
     common_fields = {words.plain(name): name for name in fields if 2 * fields.count(name) > len(values)}
     if name := next((common_fields[word] for word in words.KIND_IN_BODY if word in common_fields), None):
         is_clear = fields.count(name) == len(values) and words.plain(name) in words.CLEAR_KIND
@@ -289,7 +308,8 @@ def _stored_headers_sql(column: Column) -> str:
 
 
 def _json_object(columns: Sequence[Column]) -> str:
-    return f"jsonb_build_object({', '.join(f'{quoted(column.name)}, {column.quoted}' for column in columns)})"
+    arguments = ", ".join(f"{quoted(column.name)}, {column.quoted}" for column in columns)
+    return f"jsonb_build_object({arguments})"
 
 
 def _header_object(columns: Sequence[Column]) -> str:
@@ -305,16 +325,19 @@ def _header_object(columns: Sequence[Column]) -> str:
 def _draft_notify(draft: Draft) -> None:
     """Draft `notify`, which wakes workers after a rollback. A reinserted row fires the table's own trigger instead."""
     triggers = draft.definition.notifying_triggers
-    if triggers and draft.keys["done"] != "delete" and (call := _notification(draft, triggers[0])):
-        question = "Does a job's id on this channel wake your workers? If not, give the whole call as SQL."
-        draft.set("notify", call, question if isinstance(call, str) else None)
-    elif not triggers and draft.sample.channels:
+    if triggers:
+        if draft.keys["done"] == "delete":
+            return
+        if call := _notification(draft, triggers[0]):
+            question = "Does a job's id on this channel wake your workers? If not, give the whole call as SQL."
+            draft.set("notify", call, question if isinstance(call, str) else None)
+    elif draft.sample.channels:
         draft.notes.append(
             f"Are the sessions that listen on {', '.join(draft.sample.channels[:5])} your workers? Then set notify, "
             "or they will not hear of jobs that a rollback returns."
         )
     # Workers have to poll a table that has due times, so the question matters only without `run_at`.
-    elif not triggers and "run_at" not in draft.keys and not draft.is_outbox:
+    elif "run_at" not in draft.keys and not draft.is_outbox:
         draft.notes.append(
             "Do your workers wait for a NOTIFY? Then set notify, or they will not hear of jobs that a rollback returns."
         )
@@ -324,17 +347,23 @@ def _notification(draft: Draft, source: str) -> dict[str, str] | str | None:
     """Return the value of the setting `notify` that repeats the notification of a trigger function."""
     if call := re.search(r"(?is)\bpg_notify\s*\(.*?\)(?=\s*;)", source):
         text = re.sub(r"(?i)\bnew\b", "t", " ".join(call[0].split()))
-        text = re.sub(
-            r"(?i)\btg_op\b", "'INSERT'", re.sub(r"(?i)\btg_table_name\b", lambda _: quoted(draft.table), text)
-        )
-        tokens = code_tokens(text)
-        known_names = {"t", *draft.definition.columns}
-        variables = [
-            token
-            for previous_word, token, next_word in zip(tokens, tokens[1:], tokens[2:], strict=False)
-            if name_of(token) and name_of(token) not in known_names and previous_word != ":" and next_word != "("
-        ]
-        if not variables:
+        text = re.sub(r"(?i)\btg_table_name\b", lambda _: quoted(draft.table), text)
+        text = re.sub(r"(?i)\btg_op\b", "'INSERT'", text)
+        if not _has_variables(draft, text):
             return sql(text)
     channel = re.search(r"""(?i)\bpg_notify\s*\(\s*'([^']+)'\s*,|\bnotify\s+"?(\w+)""", source)
-    return channel and (channel[1] or channel[2])
+    if channel is None:
+        return None
+    return channel[1] or channel[2]
+
+
+def _has_variables(draft: Draft, call: str) -> bool:
+    """Return whether a call has a name that is neither the row, a column, a type nor a function."""
+    tokens = code_tokens(call)
+    known_names = {"t", *draft.definition.columns}
+    for previous_word, token, next_word in zip(tokens, tokens[1:], tokens[2:], strict=False):
+        name = name_of(token)
+        is_type_or_function = previous_word == ":" or next_word == "("
+        if name and name not in known_names and not is_type_or_function:
+            return True
+    return False

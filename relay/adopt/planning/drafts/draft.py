@@ -104,20 +104,20 @@ class Draft:
         """Return the column that a setting names or that its SQL reads; None unless there is exactly one."""
         value = self.keys.get(key)
         columns = self.definition.columns
-        names = names_in(value["sql"]) & columns.keys() if isinstance(value, dict) else columns.keys() & [value]
-        return columns[str(*names)] if len(names) == 1 else None
+        names = names_in(value["sql"]) if isinstance(value, dict) else [value]
+        column_names = columns.keys() & names
+        return columns[column_names.pop()] if len(column_names) == 1 else None
 
     def add_condition(self, condition: str, question: str | None = None) -> None:
         """Add a condition to the setting `where`."""
-        self.set("where", conjunction([*filter(None, [self.keys.get("where"), condition])]), question)
+        terms = [term for term in (self.keys.get("where"), condition) if term]
+        self.set("where", conjunction(terms), question)
 
     def matching(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> list[Column]:
         """Return the unused columns with one of these names, the likeliest first. An enum counts as text."""
-        unused_columns = [
-            column
-            for column in self.unused_columns.values()
-            if not types or ("text" if column.labels else column.type) in types
-        ]
+        unused_columns = list(self.unused_columns.values())
+        if types:
+            unused_columns = [column for column in unused_columns if _type_for_matching(column) in types]
         if isinstance(names, Pattern):
             return sorted(
                 (column for column in unused_columns if names.search(plain(column.name))),
@@ -149,15 +149,19 @@ class Draft:
 
     def times(self, names: Sequence[str] | Pattern[str]) -> list[Column]:
         """Return the `matching` columns that may hold a point in time. Small numbers are assumed to be durations."""
-        return [
-            column
-            for column in self.matching(names, TIME_LIKE_TYPES)
-            if column.type in TIMES or not (column.type == "smallint" or 1 < self._typical_number(column) < EPOCH_S)
-        ]
+        return [column for column in self.matching(names, TIME_LIKE_TYPES) if self._may_hold_time(column)]
+
+    def _may_hold_time(self, column: Column) -> bool:
+        if column.type in TIMES:
+            return True
+        is_duration = column.type == "smallint" or 1 < self._typical_number(column) < EPOCH_S
+        return not is_duration
 
     def _typical_number(self, column: Column) -> float:
+        if largest := self.sample.largest(column):
+            return largest
         default = column.default or ""
-        return self.sample.largest(column) or (float(default) if default.isdecimal() else 0.0)
+        return float(default) if default.isdecimal() else 0.0
 
     def set_time(self, key: str, column: Column) -> None:
         """Set the setting `key` to a time column, converting a Unix timestamp if necessary."""
@@ -172,6 +176,10 @@ class Draft:
         is_clear = max_value >= EPOCH_S or "epoch" in default
         question = None if is_clear else f"Does {column.name} count {unit} since 1970?"
         self.set(key, sql(f"to_timestamp({column.quoted}{division})"), question)
+
+
+def _type_for_matching(column: Column) -> str:
+    return "text" if column.labels else column.type
 
 
 def sql(text: str) -> dict[str, str]:

@@ -41,12 +41,18 @@ def fit_to_sink(draft: Draft, sink: Mapping[str, Any]) -> None:
         draft_job(draft, format_name)
     elif template := plan_sinks.topic_template(sink):
         draft_topic(draft, template)
-    if format_name in ("sqs", "sns") and (key := draft.column_of("key")):
-        add_header(draft, key)
-    if format_name == "sidekiq" and (priority := draft.column_of("priority")):
+    if format_name in ("sqs", "sns"):
+        if key := draft.column_of("key"):
+            add_header(draft, key)
+    elif format_name == "sidekiq":
+        _note_lost_priority(draft)
+    draft.keys = {name: draft.keys[name] for name in KEY_ORDER if name in draft.keys}
+
+
+def _note_lost_priority(draft: Draft) -> None:
+    if priority := draft.column_of("priority"):
         draft.notes.append(
             "Sidekiq has no priorities within a queue. If urgent jobs must overtake those that are already there, use "
             "separate queues, and make Sidekiq listen to both. For example: "
             f"queue = {{ sql = \"case when {priority.quoted} = 1 then 'urgent' else 'default' end\" }}"
         )
-    draft.keys = {name: draft.keys[name] for name in KEY_ORDER if name in draft.keys}

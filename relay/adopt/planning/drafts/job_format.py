@@ -23,16 +23,18 @@ _RESERVED_NAMES: Final = frozenset(
 def draft_job(draft: Draft, format_name: str) -> None:
     """Adapt a complete draft to the wire format `format_name`, which is "sidekiq" or "celery"."""
     keys = draft.keys
-    columns = draft.definition.columns
     headers = keys.pop("headers", None)
     former_kind = keys.get("kind")
     names = names_in(headers["sql"]) if isinstance(headers, dict) else columns_of(headers)
     # A composite id often includes the tenant, which the job may need, so its columns are passed on too.
-    names.update(draft.id_columns if len(draft.id_columns) > 1 else ())
+    if len(draft.id_columns) > 1:
+        names.update(draft.id_columns)
     parts = _unpack_payload(draft, format_name)
-    sources = (keys.get("key"), former_kind if former_kind not in (keys.get("kind"), keys.get("queue")) else None)
+    sources = [keys.get("key")]
+    if former_kind not in (keys.get("kind"), keys.get("queue")):
+        sources.append(former_kind)
     names.update(source for source in sources if isinstance(source, str))
-    if extra_columns := [column for column in columns.values() if column.name in names]:
+    if extra_columns := [column for column in draft.definition.columns.values() if column.name in names]:
         parts.append(f"jsonb_build_object({', '.join(map(_attribute, extra_columns))})")
         carrier = (
             "job attributes, which only middleware sees"
@@ -51,7 +53,8 @@ def draft_job(draft: Draft, format_name: str) -> None:
 
 def _attribute(column: Column) -> str:
     name = f"native_{column.name}" if column.name in _RESERVED_NAMES else column.name
-    return f"{quoted(name)}, {as_json(column, 'jsonb') if plain(column.name) in HEADERS else column.quoted}"
+    value = as_json(column, "jsonb") if plain(column.name) in HEADERS else column.quoted
+    return f"{quoted(name)}, {value}"
 
 
 def _unpack_payload(draft: Draft, format_name: str) -> list[str]:
@@ -106,10 +109,10 @@ def unpack_active_job(draft: Draft, column: Column) -> str:
 
 
 def _are_jobs(values: list[Any], name: str, arguments: str) -> bool:
-    return bool(values) and all(
-        isinstance(value, dict) and isinstance(value.get(name), str) and isinstance(value.get(arguments), list)
-        for value in values
-    )
+    def is_job(value: Any) -> bool:
+        return isinstance(value, dict) and isinstance(value.get(name), str) and isinstance(value.get(arguments), list)
+
+    return bool(values) and all(map(is_job, values))
 
 
 def _set_kind(draft: Draft, expression: str) -> None:

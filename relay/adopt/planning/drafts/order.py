@@ -21,10 +21,11 @@ CLEAR_MAJORITY: Final = 10
 
 def draft_order(draft: Draft) -> None:
     """Add `order` to `draft`. The setting is always explicit, so that a later schema change cannot alter the order."""
-    keys = draft.keys
-    is_ordered_outbox = draft.is_outbox and "key" in keys
-    order = _write_order(draft) if draft.is_outbox or "key" in keys else _due_order(draft)
-    if not is_ordered_outbox and (priority := draft.column_of("priority")):
+    has_key = "key" in draft.keys
+    is_ordered_outbox = draft.is_outbox and has_key
+    order = _write_order(draft) if draft.is_outbox or has_key else _due_order(draft)
+    priority = None if is_ordered_outbox else draft.column_of("priority")
+    if priority:
         counts = draft.sample.numbers(priority)
         if counts and priority.default_number is None:
             draft.set("default_priority", next(iter(counts)))
@@ -50,7 +51,8 @@ def _write_order(draft: Draft) -> list[Any]:
     settings = {name: draft.keys.get(name) for name in ("id", "key")}
     # Sort by the column itself, because an expression that converts it to a timestamp cannot use an index.
     for name in ("run_at", "created_at"):
-        settings[name] = column.name if (column := draft.column_of(name)) else draft.keys.get(name)
+        column = draft.column_of(name)
+        settings[name] = column.name if column else draft.keys.get(name)
     options = TableOptions.model_validate(settings)
     # An outbox's due time usually only delays retries, so a sequence column alone gives the better order.
     counters = find_counters(draft.definition, options)
@@ -74,10 +76,12 @@ def _has_uuid7_ids(draft: Draft) -> bool:
 
 
 def _due_order(draft: Draft) -> list[Any]:
-    keys = draft.keys
-    key = "created_at" if "run_at" not in keys and (len(draft.id_columns) > 1 or _has_random_id(draft)) else "run_at"
+    key = "run_at"
+    if "run_at" not in draft.keys and (len(draft.id_columns) > 1 or _has_random_id(draft)):
+        key = "created_at"
     column = draft.column_of(key)
-    order = list(filter(None, [column.name if column else keys.get(key)]))
+    time = column.name if column else draft.keys.get(key)
+    order = [time] if time else []
     return order + [name for name in draft.id_columns if name not in order]
 
 
@@ -98,12 +102,13 @@ def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> li
     if high_first is None and any(directions[0] and not any(directions[1:2]) for directions in index_directions):
         high_first = True
     if high_first is not None:
-        return ["-" * high_first + name]
+        return [f"-{name}" if high_first else name]
     if any(directions[:2] == [False, False] for directions in index_directions):
         draft.hint("order", f'Do low numbers run first, as an index suggests? If high ones do, write "-{name}".')
         return [name]
+    default = priority.default_number or 0
     # A default such as 100 leaves room for urgent jobs below it.
-    if numbers and 0 <= min(numbers) < (priority.default_number or 0) >= max(numbers):
+    if numbers and 0 <= min(numbers) < default and max(numbers) <= default:
         draft.hint("order", f'Do low numbers run first, as the default suggests? If high ones do, write "-{name}".')
         return [name]
     draft.hint(
@@ -127,11 +132,11 @@ def _high_ran_first(draft: Draft, priority: Column) -> bool | None:
     if queued_at is None:
         return None
     # A retry runs late whatever its priority, so only first runs are compared.
-    first_runs = [condition("is_first_run", attempts)] if (attempts := draft.column_of("attempts")) else []
+    attempts = draft.column_of("attempts")
+    first_runs = [condition("is_first_run", attempts)] if attempts else []
     for ran_at in run_time_columns:
         high_first_count, low_first_count = draft.sample.overtakers(priority, queued_at, ran_at, *first_runs)
-        if max(high_first_count, low_first_count) >= max(
-            MIN_OVERTAKERS, CLEAR_MAJORITY * min(high_first_count, low_first_count)
-        ):
+        minority, majority = sorted((high_first_count, low_first_count))
+        if majority >= MIN_OVERTAKERS and majority >= CLEAR_MAJORITY * minority:
             return high_first_count > low_first_count
     return None

@@ -14,7 +14,6 @@ from relay.adopt.planning.drafts.draft import Draft
 def draft_time_zone(draft: Draft) -> None:
     """Draft `time_zone` if a setting needs it. It gets a question only if it decides when a row is due."""
     keys = draft.keys
-    sample = draft.sample
     local_columns = [column for column in draft.definition.columns.values() if column.type == LOCAL]
     due_columns = draft.columns_in([keys.get("run_at"), keys.get("locked_until")])
     changed_names = list(keys["done"]) if isinstance(keys.get("done"), dict) else []
@@ -26,8 +25,11 @@ def draft_time_zone(draft: Draft) -> None:
     recent_zones = _recent_zones(draft, created)
     # A local-time default is only weak evidence, because an ORM may bypass it: Prisma's client writes UTC itself.
     is_local = any("now()" in (column.default or "") and not _defaults_to_utc(column) for column in local_columns)
-    keys.setdefault("time_zone", next(iter(recent_zones), sample.time_zone if is_local else "UTC"))
-    reference = created if created and (keys["time_zone"] in recent_zones or _defaults_to_utc(created)) else None
+    likely_zone = draft.sample.time_zone if is_local else "UTC"
+    keys.setdefault("time_zone", recent_zones[0] if recent_zones else likely_zone)
+    reference = None
+    if created and (keys["time_zone"] in recent_zones or _defaults_to_utc(created)):
+        reference = created
     for column in due_columns:
         if column.type == LOCAL and not (_defaults_to_utc(column) or _has_same_zone(draft, column, reference)):
             draft.ask(
@@ -53,7 +55,9 @@ def _local_creation_time(draft: Draft) -> Column | None:
 
 def _recent_zones(draft: Draft, created: Column | None) -> list[str]:
     """Return the likely zones in which the newest creation time is only minutes old."""
-    return [zone for zone in ("UTC", draft.sample.time_zone) if created and draft.sample.is_recent(created, zone)]
+    if created is None:
+        return []
+    return [zone for zone in ("UTC", draft.sample.time_zone) if draft.sample.is_recent(created, zone)]
 
 
 def _defaults_to_utc(column: Column) -> bool:
@@ -65,7 +69,7 @@ def _has_same_zone(draft: Draft, column: Column, created: Column | None) -> bool
     if created is None:
         return False
     # If PostgreSQL fills the creation time, that time says nothing about the application's zone unless the rows agree.
-    return created.default is None or (
-        draft.sample.has_rows(condition("is_near", column, created))
-        and not draft.sample.has_rows(condition("is_long_before", column, created))
-    )
+    if created.default is None:
+        return True
+    has_near_times = draft.sample.has_rows(condition("is_near", column, created))
+    return has_near_times and not draft.sample.has_rows(condition("is_long_before", column, created))

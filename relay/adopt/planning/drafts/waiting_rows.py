@@ -43,8 +43,8 @@ def draft_waiting(draft: Draft) -> None:
     _exclude_special_queues(draft)
     draft.set("done", {**done_changes, **_draft_version_changes(draft)} if done_changes else "delete")
     if not done_changes and "state" in draft.keys:
-        for marker in [name for name in draft.unused_columns if words.meaning_of_mark(name) == "done"][:1]:
-            draft.ask("done", f"The column {marker} suggests that finished rows stay, but their state is unknown.")
+        if markers := [name for name in draft.unused_columns if words.meaning_of_mark(name) == "done"]:
+            draft.ask("done", f"The column {markers[0]} suggests that finished rows stay, but their state is unknown.")
         draft.ask("done", "Is a finished row deleted? If it stays, give the values that it gets.")
     elif not done_changes:
         draft.ask(
@@ -131,9 +131,8 @@ def _may_control_execution(draft: Draft, column: Column) -> bool:
         return "state" not in draft.keys
     if words.LAST_CHANGE.search(name) or name in words.KIND or (column.not_null and words.LIKE_KIND.search(name)):
         return False
-    is_time = column.type in (*TIMES, "date") or (
-        column.type in TIME_LIKE_TYPES and name.endswith(("at", "time", "until"))
-    )
+    is_unix_time = column.type in TIME_LIKE_TYPES and name.endswith(("at", "time", "until"))
+    is_time = column.type in (*TIMES, "date") or is_unix_time
     return bool(is_time or column.type == "boolean" or column.labels or words.CONDITION.search(name))
 
 
@@ -144,8 +143,9 @@ def _draft_times(draft: Draft) -> None:
         for column in draft.times(words.LIKE_RUN_AT)
         if column.type in TIMES or draft.sample.largest(column) > EPOCH_S
     ]
-    if due_columns := list(draft.mark_used([column for column in due_columns if column.type == due_columns[0].type])):
-        _draft_due_time(draft, due_columns)
+    if due_columns:
+        same_type_columns = [column for column in due_columns if column.type == due_columns[0].type]
+        _draft_due_time(draft, list(draft.mark_used(same_type_columns)))
     if created_column := next(draft.mark_used(draft.times(words.CREATED_AT)), None):
         draft.set_time("created_at", created_column)
 
@@ -153,7 +153,9 @@ def _draft_times(draft: Draft) -> None:
 def _draft_lease(draft: Draft) -> None:
     if lease := next(draft.mark_used(draft.times(words.LOCKED_UNTIL)), None):
         draft.set_time("locked_until", lease)
-    elif (lock := next(iter(draft.matching(words.LOCK, TIMES)), None)) and not _is_lease_start(draft, lock):
+        return
+    lock = next(iter(draft.matching(words.LOCK, TIMES)), None)
+    if lock and not _is_lease_start(draft, lock):
         draft.set_time("locked_until", draft.unused_columns.pop(lock.name))
         if lock.type != ZONED or not draft.sample.has_rows(condition("is_ahead", lock)):
             draft.ask(
@@ -194,9 +196,9 @@ def _draft_state(draft: Draft) -> dict[str, Any]:
     if not states_by_column:
         return {}
     # A column named `state` may be part of a postal address, so prefer a column whose values are known job states.
-    column = draft.unused_columns.pop(
-        max(states_by_column, key=lambda name: any(map(words.meaning_of_state, states_by_column[name])))
-    )
+    likely_names = [name for name, values in states_by_column.items() if any(map(words.meaning_of_state, values))]
+    candidate_names = likely_names or list(states_by_column)
+    column = draft.unused_columns.pop(candidate_names[0])
     states = states_by_column[column.name]
     meanings = {state: words.meaning_of_state(state) for state in states}
     default = next(iter(_constants_in(column, column.default or "")), None)
@@ -219,10 +221,7 @@ def _draft_state(draft: Draft) -> dict[str, Any]:
     is_complete = bool(column.labels) or any(
         check.columns == [column.name] and _constants_in(column, check.sql) for check in draft.definition.checks
     )
-    is_clear = (
-        len(states_by_column) == 1
-        or sum(any(map(words.meaning_of_state, values)) for values in states_by_column.values()) == 1
-    )
+    is_clear = len(candidate_names) == 1
     draft.set("state", column.name, None if is_clear else f"Is a row's state in {column.name}?")
     draft.set("waiting", states_meaning("waiting"))
     draft.unclear_states = states_meaning(None, "later")
@@ -245,8 +244,10 @@ def _ask_about_waiting(
     """Ask about the setting `waiting`. `initial_states` look like those of a new row, the likeliest first."""
 
     def ask_if_present(states: list[Any], question: str) -> None:
-        has_rows = states and draft.sample.has_rows(condition("is_among", state, values=states))
-        (draft.ask if has_rows else draft.hint)("waiting", question)
+        if states and draft.sample.has_rows(condition("is_among", state, values=states)):
+            draft.ask("waiting", question)
+        else:
+            draft.hint("waiting", question)
 
     unclear_text = ", ".join(map(str, draft.unclear_states))
     skipped_note = f" Rows in these states are skipped: {unclear_text}." if unclear_text else ""
@@ -320,9 +321,12 @@ def _draft_enabling_flags(draft: Draft) -> None:
 def _exclude_special_queues(draft: Draft) -> None:
     """Exclude rows whose queue or composite id shows that they are not waiting jobs, as in a queue named `failed`."""
     id_columns = [draft.definition.columns[name] for name in draft.id_columns[1:]]
-    for column in (*draft.matching(words.QUEUE, TEXTS)[:1], *(column for column in id_columns if column.type in TEXTS)):
+    columns = draft.matching(words.QUEUE, TEXTS)[:1]
+    columns += [column for column in id_columns if column.type in TEXTS]
+    for column in columns:
         for value in draft.sample.among(column, words.NO_JOBS):
-            exclusion = f"{column.quoted} {'<>' if column.not_null else 'is distinct from'} {quoted(value)}"
+            operator = "<>" if column.not_null else "is distinct from"
+            exclusion = f"{column.quoted} {operator} {quoted(value)}"
             draft.add_condition(exclusion, f"Should the relay skip rows whose {column.name} is {value}?")
 
 
@@ -351,14 +355,17 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
     ]
     markers_by_meaning: dict[str, list[Column]] = {}
     for column, meaning in markers:
-        if meaning == "done" and (done_changes or not has_state) and (value := _done_value(draft, column)) is not None:
+        is_done_marker = meaning == "done" and (bool(done_changes) or not has_state)
+        value = _done_value(draft, column) if is_done_marker else None
+        if value is not None:
             done_changes = {**done_changes, column.name: value}
             if not has_state and not _is_in_use(draft, column):
                 draft.hint("done", f"Do your workers set {column.name} after a success, and only then?")
             del draft.unused_columns[column.name]
         # A retried job may keep the markers of its earlier attempt. So a marker need not be unset in a waiting row if a
         # state column or a lease gives the same information. Markers such as `cancelled_at` must always be unset.
-        if meaning == "withheld" or not (has_state or (has_lease and meaning == "running")):
+        is_redundant = has_state or (has_lease and meaning == "running")
+        if meaning == "withheld" or not is_redundant:
             draft.unused_columns.pop(column.name, None)
             markers_by_meaning.setdefault(meaning, []).append(column)
     columns = [column for group in markers_by_meaning.values() for column in group]
@@ -368,35 +375,39 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
         if column.name not in null_columns:
             draft.add_condition(_is_unset_sql(column))
     if attempt_markers := [*markers_by_meaning.get("running", ()), *markers_by_meaning.get("failed", ())]:
-        declared_markers = (draft.definition.columns[column.name] for column in attempt_markers)
-        setting = "empty" if any(_unset_value(column) is None for column in declared_markers) else "where"
-        # Unlike a time of failure, an error's text does not say that the poller has given up.
-        unfinished = [
-            condition("is_null", column) for column in columns if column.name in done_changes.keys() & null_columns
-        ]
-        has_errors = any(
-            words.ERROR.search(words.plain(column.name))
-            and draft.sample.has_rows(condition("is_set", column), *unfinished)
-            for column in attempt_markers
-        )
-        (draft.ask if has_errors or setting == "where" else draft.hint)(
-            setting,
-            f"Do all waiting rows have {' or '.join(column.name for column in attempt_markers)} unset, even retried "
-            "ones? Otherwise they are skipped.",
-        )
+        done_markers = [column for column in columns if column.name in done_changes and column.name in null_columns]
+        _ask_about_attempt_markers(draft, attempt_markers, done_markers)
+    _draft_marked_states(draft, markers_by_meaning)
+    return done_changes
+
+
+def _ask_about_attempt_markers(draft: Draft, markers: list[Column], done_markers: list[Column]) -> None:
+    """Ask whether a retry unsets the `markers` of an attempt. The `done_markers` are null in an unfinished row."""
+    declared_markers = (draft.definition.columns[column.name] for column in markers)
+    setting = "empty" if any(_unset_value(column) is None for column in declared_markers) else "where"
+    # Unlike a time of failure, an error's text does not say that the poller has given up.
+    error_columns = [column for column in markers if words.ERROR.search(words.plain(column.name))]
+    unfinished = [condition("is_null", column) for column in done_markers]
+    has_errors = any(draft.sample.has_rows(condition("is_set", column), *unfinished) for column in error_columns)
+    question = (
+        f"Do all waiting rows have {' or '.join(column.name for column in markers)} unset, even retried "
+        "ones? Otherwise they are skipped."
+    )
+    if has_errors or setting == "where":
+        draft.ask(setting, question)
+    else:
+        draft.hint(setting, question)
+
+
+def _draft_marked_states(draft: Draft, markers_by_meaning: dict[str, list[Column]]) -> None:
+    """Draft the settings `running` and `failed` as conditions on markers."""
     # A finished job may keep its earlier markers, so a row is running or failed only while no later marker is set.
     for key, overriding_meanings in (("running", ("done", "failed", "withheld")), ("failed", ("done",))):
         if key in markers_by_meaning:
-            conditions = [
-                _is_set_sql(markers_by_meaning[key][0]),
-                *(
-                    _is_unset_sql(column)
-                    for overriding_meaning in overriding_meanings
-                    for column in markers_by_meaning.get(overriding_meaning, ())
-                ),
-            ]
+            conditions = [_is_set_sql(markers_by_meaning[key][0])]
+            for meaning in overriding_meanings:
+                conditions += [_is_unset_sql(column) for column in markers_by_meaning.get(meaning, ())]
             draft.set(key, sql(" and ".join(conditions)))
-    return done_changes
 
 
 def _with_observed_default(draft: Draft, marker: Column) -> Column:
@@ -442,9 +453,9 @@ def _unset_value(column: Column) -> str | None:
 def _is_set_sql(column: Column) -> str:
     if column.type == "boolean":
         return f"{column.quoted} is true"
-    return (
-        f"{column.quoted} <> {unset_value}" if (unset_value := _unset_value(column)) else f"{column.quoted} is not null"
-    )
+    if unset_value := _unset_value(column):
+        return f"{column.quoted} <> {unset_value}"
+    return f"{column.quoted} is not null"
 
 
 def _is_unset_sql(column: Column) -> str:
@@ -452,11 +463,9 @@ def _is_unset_sql(column: Column) -> str:
         return f"{column.quoted} is null"
     if column.type == "boolean":
         return f"not {column.quoted}" if column.not_null else f"{column.quoted} is not true"
-    return (
-        f"{column.quoted} = {unset_value}"
-        if column.not_null
-        else f"coalesce({column.quoted}, {unset_value}) = {unset_value}"
-    )
+    if column.not_null:
+        return f"{column.quoted} = {unset_value}"
+    return f"coalesce({column.quoted}, {unset_value}) = {unset_value}"
 
 
 def _usable_predicates(draft: Draft) -> list[str]:
