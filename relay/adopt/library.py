@@ -175,6 +175,8 @@ class Library:
     """
     delays_at_commit: ClassVar[bool] = False
     """True if the statement `delay` runs at the commit, as it needs rows that the producer writes after the job."""
+    records_hidden_jobs: ClassVar[bool] = False
+    """True if the head start keeps a record of each job that it delays or reserves. A plug-in must not set it."""
     default_priority: ClassVar[int] = 0
     """The priority of a job whose producer chose none."""
     runs_first: ClassVar[Literal["smaller", "larger"] | None] = None
@@ -210,6 +212,8 @@ class Library:
     """The tables of the library's schemas, as last read from the catalog."""
     denied: frozenset[tuple[tuple[str, str], str]] = frozenset()
     """The privileges that the connected role lacks on installed tables, as ((schema, table), "select" or "delete")."""
+    order_caveat: str | None = None
+    """A warning if a key's jobs may move out of write order; otherwise None."""
 
     def __init__(self, place: Place, options: LibraryOptions) -> None:
         self.place = place
@@ -227,11 +231,17 @@ class Library:
         """Return the priority of a job's message: "high" if native workers would run the job before one with
         `default_priority`, "low" if after it, and None (normal) otherwise.
         """
-        if job.priority is None or not (direction := self.priority_direction()):
+        if job.priority is None:
             return None
-        if job.priority == (default_priority := self.ordinary_priority()):
+        direction = self.priority_direction()
+        if not direction:
             return None
-        return "high" if (job.priority < default_priority) == (direction == "smaller") else "low"
+        default_priority = self.ordinary_priority()
+        if job.priority == default_priority:
+            return None
+        if direction == "smaller":
+            return "high" if job.priority < default_priority else "low"
+        return "low" if job.priority < default_priority else "high"
 
     @classmethod
     def at(cls, schema: str | None, table: str | None, sink_type: str | None, options: LibraryOptions) -> Self:
@@ -289,6 +299,14 @@ class Library:
         """
         return []
 
+    def missing_polling_indexes(self) -> list[str]:
+        """Return the statement for each index that polling needs and the table lacks. A library brings its own."""
+        return []
+
+    def has_polling_indexes(self) -> bool:
+        """Return whether the adapter has looked for the indexes that polling needs, and has found none missing."""
+        return False
+
     def for_new_rows(self) -> Self:
         """Return an adapter for building triggers, whose statements do not depend on the currently failing rows."""
         return self
@@ -344,6 +362,10 @@ class Library:
         """Return how relays get a head start; None if they get none. The default is a delay of the `time_column`."""
         return "delay" if self.time_column() else None
 
+    def delay_risk(self) -> str | None:
+        """Return why a delay of new jobs may change what the application does; None if no such risk is known."""
+        return None
+
     def reserves_jobs(self) -> bool:
         """Return whether the head start is a reservation; see `cutover.reservations`."""
         return False
@@ -378,6 +400,10 @@ class Library:
     def statement(self, name: str, **instead: Composable) -> Composed:
         """Return the statement `name` with its placeholders filled from `names`, overridden by `instead`."""
         return SQL(self._text(name)).format(**{**self.names(), **instead})
+
+    def due_sample(self) -> Composed:
+        """Return the statement from which due jobs are counted. The default is `sample`, with its scheduled jobs."""
+        return self.statement("sample")
 
     def sample_with_staying(self) -> Composed:
         """Return the statement `sample`, without its condition that leaves out the jobs which `skipped` counts.

@@ -258,7 +258,9 @@ def _check_expressions(database: Database, settings: Settings) -> None:
 
     for name, adoption in settings.adopt.items():
         has_sql = isinstance(adoption.options, TableOptions) and adoption.options.expressions
-        if has_sql and (problems := table_checks.wrong_keys(database, adoption)):
+        if not has_sql:
+            continue
+        if problems := table_checks.wrong_keys(database, adoption):
             raise ConfigError([f"adopt.{name}: {problem}" for problem in problems])
 
 
@@ -267,10 +269,14 @@ def _warn_of_missing_units(changes: Difference, settings: Settings) -> None:
     from sinks.quantities import ambiguity
 
     for old, new in changes.sinks:
-        if new and new.history and new.history != (old and old.history):
-            raw_value = settings.sources.at("sinks", new.name, "history")
-            if not str(raw_value).endswith("M") and (ambiguity_text := ambiguity(raw_value, max_days=365)):
-                print_notice(f"Warning: sinks.{new.name}.history: {ambiguity_text}")
+        old_history = old.history if old else None
+        if not (new and new.history) or new.history == old_history:
+            continue
+        raw_value = settings.sources.at("sinks", new.name, "history")
+        if str(raw_value).endswith("M"):
+            continue
+        if ambiguity_text := ambiguity(raw_value, max_days=365):
+            print_notice(f"Warning: sinks.{new.name}.history: {ambiguity_text}")
 
 
 def _confirm_removals(changes: Difference, losses: Sequence[HistoryLoss], dbname: str) -> None:
@@ -278,8 +284,12 @@ def _confirm_removals(changes: Difference, losses: Sequence[HistoryLoss], dbname
     shortened_histories = {(f"{loss.sink}: its history",) for loss in losses if loss.new_seconds}
     removed = sorted(changes.removed - shortened_histories)
     for names in removed:
-        noun = "route " if len(names) == 2 else "" if names[0].startswith("schedule ") else "sink "
-        print_notice(f"- {noun}{' → '.join(names)}")
+        label = " → ".join(names)
+        if len(names) == 2:
+            label = f"route {label}"
+        elif not label.startswith("schedule "):
+            label = f"sink {label}"
+        print_notice(f"- {label}")
     questions = ["remove these, which the file does not have"] if removed else []
     if any(loss.kept is None for loss in losses):
         questions.append("delete delivered messages from the history")

@@ -52,15 +52,12 @@ def verify(
     from relay.adopt.inventory.backlog import current_source_tables
     from relay.adopt.inventory.report import delivered_kind_warnings
     from relay.adopt.libraries import table_checks
-    from relay.adopt.libraries.table import Table
 
     with adoption_of(options, name) as (database, adoption, sink):
         since_time, until_time = resolve_time(database, since), resolve_time(database, until)
         settings = sink_settings(options, sink)
         refusals = table_checks.refusals(database, adoption, reading_jobs=False)
-        order_caveat = (
-            adoption.adapter.order_caveat if settings.ordered and isinstance(adoption.adapter, Table) else None
-        )
+        order_caveat = adoption.adapter.order_caveat if settings.ordered else None
         report = verification.verify(
             database,
             name,
@@ -72,16 +69,16 @@ def verify(
             moves_in_order=not order_caveat,
         )
         warnings = delivered_kind_warnings(database, name, settings)
-        warnings += (
-            [f"the order was checked only from the outbox to the broker: {order_caveat}"] if order_caveat else []
-        )
+        if order_caveat:
+            warnings.append(f"the order was checked only from the outbox to the broker: {order_caveat}")
         warnings += [f"jobs may be left in the jobs table: {refusal}" for refusal in refusals]
         state = steps.running_state(database, name)
         table_faults = [] if refusals else faults.of_table(database, adoption, state.share, has_shadow=state.shadow)
         warnings += [fault.text() for fault in (*stranded.find(database, name, adoption), *table_faults)]
         all_tables = current_source_tables(database, options.base(), max_age=max_age)
         tables = [table for table in all_tables if table.adoption == name]
-        warnings += filter(None, (table.fault(max_age) for table in tables if not refusals))
+        if not refusals:
+            warnings += filter(None, (table.fault(max_age) for table in tables))
     if as_json:
         findings = [finding._asdict() for finding in report.findings]
         print_json({"adoption": name, "sink": sink, **report.document(), "findings": findings, "warnings": warnings})
@@ -96,7 +93,7 @@ def verify(
     if report.reserved:
         raise CheckFailed(stranded.still_reserved_message(name, report.reserved))
     if not report.clean:
-        hint = "; if the broker deletes old messages, verify a shorter time with --from" * bool(
-            report.counts["missing"]
-        )
-        raise CheckFailed(f'the jobs of "{name}" and sink "{sink}" differ{hint}')
+        message = f'the jobs of "{name}" and sink "{sink}" differ'
+        if report.counts["missing"]:
+            message += "; if the broker deletes old messages, verify a shorter time with --from"
+        raise CheckFailed(message)

@@ -19,12 +19,12 @@ from relay.adopt.cutover import faults, staying
 from relay.adopt.inventory.backlog import current_source_tables
 from relay.adopt.inventory.report import kind_warnings, read_kinds, read_unknown
 from relay.adopt.libraries import table_checks
-from relay.adopt.libraries.custom_table.indexes import missing_indexes
 from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
 from relay.adopt.libraries.custom_table.write_order import unordered_key_warning
 from relay.adopt.libraries.table import Table
 from relay.adopt.polling.reporter import first_command
 from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
 from relay.config.schedule_checks import objections
 from relay.config.settings import Settings
 from relay.database.connection import Database
@@ -61,30 +61,34 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
         with suppress(ActionRequired):
             for warning in read_unknown(database, adoption):
                 yield KINDS["adoption_unknown"].found(f"{adoption.title}: {warning}", f"relay adopt inventory {name}")
-            if not isinstance(table := adoption.adapter, Table):
-                continue
-            for index in missing_indexes(table):
-                warning = f"its table lacks an index: {index}"
-                command = SETUP_COMMAND if gets_bridge_steps(database, adoption) else f"relay adopt plan {name}"
-                yield KINDS["adoption_unindexed"].found(f"{adoption.title}: {warning}", command)
-            for warning in _condition_warnings(database, table):
-                command = f"relay adopt inventory {name}"
-                yield KINDS["adoption_time_condition"].found(f"{adoption.title}: {warning}", command)
-            if table.message_id_warning:
-                yield KINDS["adoption_serial_ids"].found(f"{adoption.title}: {table.message_id_warning}")
-            sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
-            for warning in filter(None, (dropped_headers_warning(table, sink) for sink in sinks)):
-                yield KINDS["adoption_drops_headers"].found(f"{adoption.title}: {warning}")
-            if (
-                (sink := settings.sinks.get(adoption.sink or ""))
-                and not sink.ordered
-                and (key_warning := unordered_key_warning(table.options, sink.name))
-            ):
-                yield KINDS["adoption_sink_unordered"].found(f"{adoption.title}: {key_warning}")
-            if (order_warning := table.order_caveat) and any(sink.ordered for sink in sinks):
-                yield KINDS["adoption_unordered"].found(
-                    f"{adoption.title}: {order_warning}", f"relay adopt plan {name}"
-                )
+            if isinstance(adoption.adapter, Table):
+                yield from _custom_table(database, settings, adoption, adoption.adapter)
+
+
+def _custom_table(
+    database: Database, settings: Settings, adoption: AdoptionSettings, table: Table
+) -> Iterator[Finding]:
+    """Yield the findings that only a custom table can have: about its indexes, conditions, ids, headers and order."""
+    title = adoption.title
+    plan_command = f"relay adopt plan {adoption.name}"
+    for index in table.missing_polling_indexes():
+        command = SETUP_COMMAND if gets_bridge_steps(database, adoption) else plan_command
+        yield KINDS["adoption_unindexed"].found(f"{title}: its table lacks an index: {index}", command)
+    for warning in _condition_warnings(database, table):
+        yield KINDS["adoption_time_condition"].found(f"{title}: {warning}", f"relay adopt inventory {adoption.name}")
+    if table.message_id_warning:
+        yield KINDS["adoption_serial_ids"].found(f"{title}: {table.message_id_warning}")
+    sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
+    for sink in sinks:
+        if header_warning := dropped_headers_warning(table, sink):
+            yield KINDS["adoption_drops_headers"].found(f"{title}: {header_warning}")
+    own_sink = settings.sinks.get(adoption.sink or "")
+    if own_sink and not own_sink.ordered:
+        key_warning = unordered_key_warning(table.options, own_sink.name)
+        if key_warning:
+            yield KINDS["adoption_sink_unordered"].found(f"{title}: {key_warning}")
+    if table.order_caveat and any(sink.ordered for sink in sinks):
+        yield KINDS["adoption_unordered"].found(f"{title}: {table.order_caveat}", plan_command)
 
 
 def _condition_warnings(database: Database, table: Table) -> list[str]:
@@ -131,9 +135,8 @@ def source_tables(
             continue
         fault = table.fault(LATE_S)
         if fault and not table.is_explained_by(finding.what for finding in earlier_findings):
-            yield KINDS["source_table_stopped" if table.problem or table.abandoned else "source_table_late"].found(
-                fault, "relay status"
-            )
+            code = "source_table_stopped" if table.problem or table.abandoned else "source_table_late"
+            yield KINDS[code].found(fault, "relay status")
         if table.excluded_rows:
             yield KINDS["source_table_excluded_rows"].found(f"{table.title} has {table.excluded_text}")
         elif table.excluded_rows is None and table.adoption in bridges and not table.problem:
@@ -178,10 +181,8 @@ def names(database: Database, settings: Settings) -> Iterator[Finding]:
             for adoption in (candidate for candidate in settings.adopt.values() if candidate.sink == name):
                 with suppress(ActionRequired):
                     for warning in kind_warnings(adoption, sink, read_kinds(database, adoption, SAMPLE_JOBS)):
-                        description, command = (
-                            f"{adoption.title}: {warning}",
-                            f"relay adopt inventory {adoption.name}",
-                        )
+                        description = f"{adoption.title}: {warning}"
+                        command = f"relay adopt inventory {adoption.name}"
                         yield NOT_A_CLASS.found(description, command)._replace(sink=name)
 
 

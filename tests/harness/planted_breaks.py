@@ -2,7 +2,7 @@
 
 NEWEST = "sql/migrations/0021_compatibility.sql"
 END_OF_NEWEST = "execute function relay.refuse_old_relay();\n"
-GRANTS = "        for text in renewals().values() if _owns_schema(query) else ():\n"
+GRANTS = "        if _owns_schema(query):\n            for text in renewals().values():\n"
 BREAKS = {
     "a removed option": (
         "test_names.py::test_nothing_is_gone[schema20-command_line]",

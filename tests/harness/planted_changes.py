@@ -11,7 +11,7 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("sql/adopt/comparison/debezium.sql", "age(s.catalog_xmin) < age(d.xmin)", "true")
     ],
     "a transfer resends rows that still wait": [
-        ("relay/adopt/polling/table_transfer.py", "if still_waiting or not", "if not")
+        ("relay/adopt/polling/table_transfer.py", "if still_waiting or finished", "if finished")
     ],
     "a transfer in steps resends rows that still wait": [
         ("relay/adopt/polling/transfer.py", 'adapter.has("unfinished")', "False")

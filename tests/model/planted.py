@@ -188,8 +188,8 @@ PLANTS: Mapping[str, Plant] = {
             ("relay/delivery/recovery.py", "self._searches.take()", "None"),
             (
                 "relay/claims/outages/parking.py",
-                "_Counts(1, 1, OTHERS_PROBE_MESSAGES if",
-                "_Counts(10) or (OTHERS_PROBE_MESSAGES if",
+                "    if name == OTHERS:\n        return _Counts(oldest=1",
+                "    return _Counts(10)\n    if name == OTHERS:\n        return _Counts(oldest=1",
             ),
             ("relay/claims/outages/parking.py", "and result.probes > 1", "and False"),
         ],

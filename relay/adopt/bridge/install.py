@@ -23,7 +23,6 @@ from relay.adopt.cutover.stages import has_active_cutover, keeps_head_start, run
 from relay.adopt.cutover.steps import read_state
 from relay.adopt.id_styles import record_style
 from relay.adopt.libraries import table_checks
-from relay.adopt.libraries.custom_table.indexes import needed_indexes
 from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -71,12 +70,9 @@ def owner_script(steps: Sequence[Step]) -> str:
         f"{statement(f'adopt/cutover/head_start/{name}').strip()};" for name in ("wait_briefly", "reset_wait")
     )
     locking_statements = [step.sql for step in steps if not step.is_concurrent]
-    return "\n".join(
-        [
-            *([set_timeout, *locking_statements, reset_timeout] if locking_statements else []),
-            *(step.sql for step in steps if step.is_concurrent),
-        ]
-    )
+    lines = [set_timeout, *locking_statements, reset_timeout] if locking_statements else []
+    lines += [step.sql for step in steps if step.is_concurrent]
+    return "\n".join(lines)
 
 
 def needs_migration(database: Database) -> bool:
@@ -107,7 +103,7 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
     if not (isinstance(table, Table) and gets_bridge_steps(database, adoption)):
         return _migration_grants(database, adoption)
     steps = table_steps(database, table.table, list(table.options.changes))
-    for index in needed_indexes(table):
+    for index in table.needed_indexes():
         parameters = {"schema": table.table[0], "table": table.table[1], "index": index.name}
         ((is_owner, is_valid, is_building),) = database.query(statement("adopt/bridge/index"), parameters)
         if is_valid or (is_valid is False and is_building):
@@ -127,7 +123,7 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
 def _migration_grants(database: Database, adoption: AdoptionSettings) -> list[Step]:
     """Return the missing grants that let relays move and return jobs, and that give new jobs their head start."""
     adapter = adoption.adapter
-    parameters = dict(zip(("schema", "table"), adapter.table, strict=True))
+    parameters = {"schema": adapter.table[0], "table": adapter.table[1]}
     (roles,) = database.query(statement("adopt/bridge/roles"), parameters)
     is_owner, has_worker_role, worker_reads, has_column_grants = roles
     # In both cases, the owner has chosen the grants, and those for a rollback are not needed.
@@ -139,12 +135,14 @@ def _migration_grants(database: Database, adoption: AdoptionSettings) -> list[St
         is_lacking = dict(table_checks.grants(conn, adapter))
         worker_lacks = dict(table_checks.grants(conn, adapter, "relay_worker")) if has_worker_role else {}
         gaps = head_start.missing_grants(conn, adoption) if head_start.is_possible(adoption) else []
-    # Without a cut-over, a role that lacks only the privileges for a rollback still works.
-    return [
-        Step(sql, is_missing and adoption.cutover is not None, is_owner, is_grant=True)
-        for sql, is_missing in is_lacking.items()
-        if is_missing or (is_owner and worker_lacks.get(sql))
-    ] + [Step(sql, False, is_owner, is_grant=True) for gap in gaps for sql in gap.grants]
+    steps = []
+    for sql, is_missing in is_lacking.items():
+        if is_missing or (is_owner and worker_lacks.get(sql)):
+            # Without a cut-over, a role that lacks only the privileges for a rollback still works.
+            is_required = is_missing and adoption.cutover is not None
+            steps.append(Step(sql, is_required, is_owner, is_grant=True))
+    steps += [Step(sql, False, is_owner, is_grant=True) for gap in gaps for sql in gap.grants]
+    return steps
 
 
 @dataclass
@@ -252,8 +250,9 @@ class Setup:
                 raise
             self.problems[adoption.name] = f"{'.'.join(adoption.adapter.table)}: {error}"
             return []
-        adds_policies = adoption.name in self.policy_adoptions
-        return [step._replace(is_automatic=False) if step.is_policy and not adds_policies else step for step in steps]
+        if adoption.name in self.policy_adoptions:
+            return steps
+        return [step._replace(is_automatic=False) if step.is_policy else step for step in steps]
 
     def _run(self, adoption: AdoptionSettings, steps: Sequence[Step], *, is_patient: bool) -> None:
         table = adoption.adapter.table

@@ -126,7 +126,9 @@ def _new_table(
     database: Database, file: ConfigFile, names: Names, table: Relation, sink: Mapping[str, Any], request: Request
 ) -> TableProposal:
     draft = BridgeDraft(database, table, sink, owns_sink=not request.sink_name)
-    draft.former_id_style = _former_id_style(database, file, table) or (PLAIN if request.migrates else None)
+    draft.former_id_style = _former_id_style(database, file, table)
+    if draft.former_id_style is None and request.migrates:
+        draft.former_id_style = PLAIN
     # The inference depends on the sink's format.
     for setting, value in request.answers.items():
         if setting.startswith(SINK_PREFIX):
@@ -167,7 +169,7 @@ def _revised_table(
     name = adoption.name
     sink = adoption.sink
     sources = settings.sources.copy()
-    if not (sink and (adoption.cutover if request.migrates else runs_as_bridge(database, adoption))):
+    if not (sink and _has_requested_use(database, adoption, request)):
         advice = "pass --migrate, or " if sink and adoption.cutover else ""
         raise UsageError(
             f"[adopt.{name}] already reads this table, but not as a "
@@ -202,6 +204,13 @@ def _revised_table(
         else:
             del answers[key]  # A row hash is not among the draft's settings.
     return _with_options(TableProposal(name, None, file, before, text_of), request, answers)
+
+
+def _has_requested_use(database: Database, adoption: AdoptionSettings, request: Request) -> bool:
+    """Return whether the adoption already is what the request asks for: a migration, or a bridge."""
+    if request.migrates:
+        return adoption.cutover is not None
+    return runs_as_bridge(database, adoption)
 
 
 def _refuse_variables_in_hash(
@@ -257,7 +266,8 @@ def _revised_library(
     sources = settings.sources.copy()
     if not (sink and adoption.cutover):
         raise UsageError(f"[adopt.{name}] already reads this table, but has no cut-over: see relay adopt plan")
-    before = sources.at("adopt", name), sources.at("sinks", sink) if sink == name else {}
+    own_sink = sources.at("sinks", sink) if sink == name else {}
+    before = sources.at("adopt", name), own_sink
     after = with_answers(*before, {**_new_address(file, settings, sink, request), **request.answers})
     trees = ({"adopt": {name: keys}, "sinks": {sink: sink_keys}} for keys, sink_keys in (before, after))
     _refuse_facts(request)
@@ -276,7 +286,9 @@ def _new_address(file: ConfigFile, settings: Settings, sink: str, request: Reque
     if request.sink_name not in (None, sink) or new_sink.get("type") not in (None, sink_type):
         raise UsageError(f'{file.path} already bridges this table to the {sink_type} sink "{sink}": edit the file')
     address = {f"sink.client.{option}": value for option, value in new_sink.get("client", {}).items()}
-    return address | ({"sink.url": new_sink["url"]} if "url" in new_sink else {})
+    if "url" in new_sink:
+        address["sink.url"] = new_sink["url"]
+    return address
 
 
 def _sink_keys(existing: Settings, request: Request) -> dict[str, Any]:

@@ -78,8 +78,10 @@ class Sample:
 
     def refresh(self, database: Database) -> None:
         """Find out which rows still wait. A producer marks a row only after it has sent the record."""
+        if self.table is None:
+            return
         for rows in self.by_sink.values():
-            if self.table and (ids := [row.id for row in rows if row.is_waiting]):
+            if ids := [row.id for row in rows if row.is_waiting]:
                 with database.transaction() as conn:
                     conn.execute(statement("adopt/inventory/report/begin"))
                     query = _sql("still_waiting", self.table.names())
@@ -147,13 +149,15 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
                     sample.not_checked["rare_types"] = "rare types and rows outside where, for which your SQL fails"
                     newer_rows = read(is_narrow=True)
             rows_by_id = newer_rows | {row_id: row for row_id, row in rows_by_id.items() if row_id not in newer_rows}
-            is_over = time.monotonic() - started_at >= (min(wait_s, WATCH_S) if rows_by_id else wait_s)
+            time_limit_s = min(wait_s, WATCH_S) if rows_by_id else wait_s
+            is_over = time.monotonic() - started_at >= time_limit_s
             if table.options.changes or len(rows_by_id) >= rows or is_over:
                 break
             time.sleep(WATCH_INTERVAL_S)
     except ActionRequired as error:
         raise ActionRequired(table_checks.explain(error, table)) from error
-    sample.table, has_fed_relay = table, _has_fed_relay(database, table.table)
+    sample.table = table
+    has_fed_relay = _has_fed_relay(database, table.table)
     unrouted_kinds = set() if adoption.sink else _unrouted_kinds(database, sink, rows_by_id.values())
     for row in rows_by_id.values():
         if isinstance(row, SkippedJob):
@@ -187,8 +191,11 @@ def _read_adopted_rows(
     where = Expression(sql=options.where) if isinstance(options.where, str) else options.where
     # A `where` can select the adoption's rows, tell unsent rows from sent ones, or do both.
     has_sent_mark = not columns_of(where).isdisjoint(options.changes)
-    terms = [] if where is None else filter_terms(definition, options, where) if has_sent_mark else [where]
+    terms = []
+    if where is not None:
+        terms = filter_terms(definition, options, where) if has_sent_mark else [where]
     is_only_filter = has_sent_mark or bool(options.waiting or options.empty)
+    scope_outside_filter: Final = "excluded" if is_only_filter else "unknown"
     names["included"] = AND.join([TRUE, *map(raw, terms)])
     names["eligible"] = AND.join([_sql("eligible", names), names["included"] if is_narrow else TRUE])
     names["event_type"] = TRUE if is_narrow else COMMA.join([names["kind"], names["queue"], *_type_columns(definition)])
@@ -216,7 +223,7 @@ def _read_adopted_rows(
                 Position((snapshot_index,), (row.rank,)),
                 row.is_recent,
                 row.is_waiting,
-                "included" if row.is_included else "excluded" if is_only_filter else "unknown",
+                "included" if row.is_included else scope_outside_filter,
             )
         elif row.is_included:
             rows_by_id[row.id] = move
@@ -248,12 +255,10 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
         definition = read_definition(conn, (schema, table))
         if definition is None or definition.has_custom_casts or has_custom_types:
             raise ActionRequired(f"the types of {name} could run their owner's code with this role; use --pending")
-        for (raw_arguments,) in (
-            ()
-            if columns
-            else conn.execute(statement("adopt/comparison/samples/arguments"), {"schema": schema, "table": table})
-        ):
-            columns = bytes(raw_arguments).decode(conn.info.encoding).split("\0")[:-1]
+        if not columns:
+            location = {"schema": schema, "table": table}
+            for (raw_arguments,) in conn.execute(statement("adopt/comparison/samples/arguments"), location):
+                columns = bytes(raw_arguments).decode(conn.info.encoding).split("\0")[:-1]
         counters = find_counters(definition, TableOptions())
         has_order = bool(counters) or _is_append_only(conn, (schema, table), definition)
         types = [
@@ -286,9 +291,9 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
         for index, row in enumerate(sink_rows):
             headers = dict(row.message.headers)
             source = picked_rows[headers.pop("relay_nth") - 1]
-            position = (
-                None if sink in strict_sinks or not has_order else _insert_position(source, has_counter=bool(counters))
-            )
+            position = None
+            if has_order and sink not in strict_sinks:
+                position = _insert_position(source, has_counter=bool(counters))
             message = row.message._replace(headers=headers)
             sink_rows[index] = SampleRow(
                 row.id, message, position, source.is_recent, row.id in waiting_ids, may_be_relayed=has_fed_relay
@@ -341,9 +346,10 @@ def _convert_with_trigger(
         conn.execute(create_scratch, prepare=False)
         ((last_id,),) = conn.execute(statement("adopt/comparison/samples/last_id"))
         conn.execute(_sql("convert", {"jobs": identifier(*table)}), _location_params(picked_rows), prepare=False)
-        for (problem,) in () if picked_rows else conn.execute(statement("adopt/comparison/samples/wrong_columns")):
-            cause = problem.partition(" has ")[2]
-            raise UsageError(f"{table[1]}: the trigger has {cause}; name them as in: --column aggregateid=COLUMN")
+        if not picked_rows:
+            for (problem,) in conn.execute(statement("adopt/comparison/samples/wrong_columns")):
+                cause = problem.partition(" has ")[2]
+                raise UsageError(f"{table[1]}: the trigger has {cause}; name them as in: --column aggregateid=COLUMN")
         return scan(conn, statement("adopt/comparison/samples/converted"), {"after": last_id})
 
 

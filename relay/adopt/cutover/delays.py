@@ -16,7 +16,7 @@ from relay.adopt.libraries.custom_table.delay_column import DelayColumn
 from relay.adopt.libraries.custom_table.fragments import literal
 from relay.adopt.libraries.table import Table
 from relay.adopt.libraries.table_locks import update_of, write_lock_script
-from relay.adopt.library import identifier
+from relay.adopt.library import Library, identifier
 from relay.adopt.polling.transfer import JOB_ERRORS
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -48,6 +48,11 @@ class _Note(NamedTuple):
     job_id: str
     original: str | None
     delayed: str
+
+
+def column_of(library: Library) -> DelayColumn | None:
+    """Return the column that this kind of trigger would delay; None if there is none, as in any job library."""
+    return library.delay_column if isinstance(library, Table) else None
 
 
 def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings, column: DelayColumn) -> str:
@@ -90,11 +95,9 @@ class Delays:
             return EndedDelays(more=bool(rows))
         # If a job's original time cannot be restored, the job keeps its delay until that expires.
         table_notes = [note for note, is_for_table in ready_notes if is_for_table]
-        results = (
-            bisect_batch(table_notes, lambda part: _restore(conn, table, part), _is_caused_by_job).results
-            if table_notes
-            else []
-        )
+        results = []
+        if table_notes:
+            results = bisect_batch(table_notes, lambda part: _restore(conn, table, part), _is_caused_by_job).results
         kept_ctids = {ctid for _, waiting_ctids in results for ctid in waiting_ctids}
         ctids = [note.ctid for note, _ in ready_notes if note.ctid not in kept_ctids]
         conn.execute(_sql("delete_notes"), {"places": ctids})
@@ -123,9 +126,8 @@ def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) ->
             else:
                 locked_jobs.append((relation, job_ctid, original_times[note_number - 1]))
         if locked_jobs:
-            changes = dict(
-                zip(("relations", "rows", "originals"), map(list, zip(*locked_jobs, strict=True)), strict=True)
-            )
+            relations, job_ctids, locked_times = map(list, zip(*locked_jobs, strict=True))
+            changes = {"relations": relations, "rows": job_ctids, "originals": locked_times}
             conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": table.table[0]})
             conn.execute(_sql("restore", **names), changes)
             conn.execute(statement("adopt/polling/transfer/leave_schema"))

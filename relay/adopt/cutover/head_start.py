@@ -89,7 +89,8 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
 
 def may_inherit(adoption: AdoptionSettings) -> bool:
     """Return whether the adoption may keep a reserving trigger that an earlier release installed by default."""
-    return bool(adoption.head_start) and isinstance(adoption.adapter, Table) and adoption.adapter.options.allows_delay
+    library = adoption.adapter
+    return bool(adoption.head_start) and library.records_hidden_jobs and library.options.allows_delay
 
 
 def _build_trigger(
@@ -97,13 +98,14 @@ def _build_trigger(
 ) -> Trigger | None:
     library = adoption.adapter.for_new_rows()
     column = library.time_column()
+    noted_column = delays.column_of(library)
     gate = ("gate_function", "gate")
     older_sources = []
     if method == "reservation":
         source = reservations.trigger_source(conn, adoption)
         parts: tuple[str, ...] = (*gate, "reserving_function", "returning_trigger", "deferred_trigger")
-    elif method == "delay" and isinstance(library, Table) and library.delay_column:
-        source = delays.trigger_source(conn, adoption, library.delay_column)
+    elif method == "delay" and noted_column:
+        source = delays.trigger_source(conn, adoption, noted_column)
         parts = (*gate, "noting_function", "gated_trigger")
         older_sources = [_delay_trigger_source(conn, adoption, column)] if column else []
     elif method == "delay" and column:
@@ -140,8 +142,8 @@ def _delay_trigger_source(
 def definition(conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: str, source: str = "") -> str:
     """Return the DDL statement `name` of `head_start.sql`, with `source` as the function's body."""
     schema, table = adoption.adapter.table
-    # Triggers run in the order of their names, and the gate must be first.
     trigger = names(adoption)["trigger"]
+    # Triggers run in the order of their names, and the gate must be first.
     gate = f"relay_gate_{adoption.name}"
     counter = f"relay.head_start_{hashlib.blake2b(adoption.name.encode(), digest_size=4).hexdigest()}"
     values = {"adoption": adoption.name, "counter": counter, "jobs": JOBS_PER_TRANSACTION}
@@ -178,11 +180,10 @@ def questions(adoption: AdoptionSettings) -> list[str]:
     Call `table_checks.problems` first.
     """
     table = adoption.adapter
-    if not (isinstance(table, Table) and table.options.head_start_by == "auto"):
+    column = delays.column_of(table)
+    if not (adoption.head_start and column and table.options.head_start_by == "auto"):
         return []
-    if not (adoption.head_start and table.delay_column):
-        return []
-    name = table.delay_column.name
+    name = column.name
     if method_of(adoption) is None:
         return [f"May a trigger set {name} ahead? Until you choose, few jobs move, as {table.delay_risk()}."]
     return [
@@ -193,8 +194,8 @@ def questions(adoption: AdoptionSettings) -> list[str]:
 
 def delay_warnings(adoption: AdoptionSettings) -> list[str]:
     """Return a list with a warning if the adoption delays jobs despite a known risk, or else an empty list."""
-    table = adoption.adapter
-    if not (isinstance(table, Table) and method_of(adoption) == "delay" and (risk := table.delay_risk())):
+    risk = adoption.adapter.delay_risk()
+    if not risk or method_of(adoption) != "delay":
         return []
     return [
         f'a trigger delays new jobs, but {risk}. If that is harmless, set head_start_by = "delay". Otherwise set it '
@@ -248,14 +249,12 @@ def turn_on(
         on_notice(one_line(f"warning: {APPEND_ONLY}. If that is not so, {remedy}"))
         return
     if statements:
-        not_created_warning = f"{LOW_SHARE_WARNING}. The trigger for a head start was not created (see {SETUP_COMMAND})"
-        not_replaced_warning = "the earlier trigger for a head start is still active"
-        _run_ddl_or_warn(
-            database,
-            statements,
-            on_notice,
-            not_replaced_warning if was_reserving or len(statements) == 1 else not_created_warning,
-        )
+        only_drops = len(statements) == 1
+        if was_reserving or only_drops:
+            warning = "the earlier trigger for a head start is still active"
+        else:
+            warning = f"{LOW_SHARE_WARNING}. The trigger for a head start was not created (see {SETUP_COMMAND})"
+        _run_ddl_or_warn(database, statements, on_notice, warning)
     if was_reserving and not _is_reserving(adoption, _read_trigger(database, adoption)):
         on_notice('new jobs are no longer reserved, because head_start_by does not choose "reservation" or allow it')
         _return_reserved(database, adoption)
@@ -284,9 +283,10 @@ def is_installed(database: Database, adoption: AdoptionSettings, trigger: Trigge
     table, and would need its owner.
     """
     installed = _read_trigger(database, adoption)
-    return installed is not None and code_tokens(installed.source) in map(
-        code_tokens, (trigger.source, *trigger.released)
-    )
+    if installed is None:
+        return False
+    accepted_sources = (trigger.source, *trigger.released)
+    return code_tokens(installed.source) in map(code_tokens, accepted_sources)
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
@@ -361,12 +361,12 @@ def _read_trigger(database: Database, adoption: AdoptionSettings) -> _InstalledT
 
 def checks_of(adoption: AdoptionSettings) -> list[str]:
     """Return the check constraints, as SQL, that a custom table's trigger must evaluate before it delays a job."""
-    column = adoption.adapter.delay_column if isinstance(adoption.adapter, Table) else None
+    column = delays.column_of(adoption.adapter)
     return list(column.checks) if column else []
 
 
 def _is_reserving(adoption: AdoptionSettings, installed: _InstalledTrigger | None) -> bool:
-    return installed is not None and installed.is_deferred and isinstance(adoption.adapter, Table)
+    return installed is not None and installed.is_deferred and adoption.adapter.records_hidden_jobs
 
 
 def _run_ddl_or_warn(database: Database, statements: Sequence[str], on_notice: NoticeCallback, warning: str) -> None:

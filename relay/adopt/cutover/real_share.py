@@ -56,7 +56,8 @@ class ShareGap(NamedTuple):
 
 def inserts_per_move(adoption: AdoptionSettings) -> int:
     """Return how many inserts into the native table a relay usually causes by moving a job; see `undelay`."""
-    return int(bool(adoption.head_start and adoption.adapter.time_column() and adoption.adapter.has("undelay")))
+    reinserts_job = adoption.head_start and adoption.adapter.time_column() and adoption.adapter.has("undelay")
+    return 1 if reinserts_job else 0
 
 
 def measure(
@@ -84,17 +85,16 @@ def measure(
         ((moved, inserts, waiting_before),) = rows
         departed_jobs = max(inserts - reinserts * moved + waiting_before - waiting, moved)
         # The count of inserts starts again with a new table, or after a reset of the statistics.
-        return (
-            MeasuredShare(round(100 * moved / departed_jobs), departed_jobs)
-            if inserts >= 0 and departed_jobs >= MIN_MEASURED_JOBS
-            else None
-        )
+        if inserts < 0 or departed_jobs < MIN_MEASURED_JOBS:
+            return None
+        return MeasuredShare(round(100 * moved / departed_jobs), departed_jobs)
 
     overall_estimate = measure_since("measured_share")
-    recent_estimates = (measure_since("recent_share", seconds) for seconds in RECENT_PERIODS_S)
-    return overall_estimate, next(
-        (estimate for estimate in recent_estimates if estimate and estimate.jobs >= RECENT_JOBS), overall_estimate
-    )
+    for period_s in RECENT_PERIODS_S:
+        recent_estimate = measure_since("recent_share", period_s)
+        if recent_estimate and recent_estimate.jobs >= RECENT_JOBS:
+            return overall_estimate, recent_estimate
+    return overall_estimate, overall_estimate
 
 
 def inserts_per_second(database: Database, adoption: AdoptionSettings) -> float | None:

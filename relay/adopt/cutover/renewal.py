@@ -11,7 +11,6 @@ from psycopg.sql import SQL
 
 from relay.adopt.cutover import claim_condition, head_start
 from relay.adopt.cutover.head_start import method_of, names
-from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
 from relay.adopt.polling.reading import take
 from relay.adopt.polling.skipped import MAX_SKIPPED
@@ -47,12 +46,14 @@ class HeadStart:
             skipped: the ids of the jobs that the mover leaves in their table.
         """
         adoption = self._adoption
-        method = method_of(self._adoption)
+        method = method_of(adoption)
         may_inherit = head_start.may_inherit(adoption)
         # If the skip list is full, further skipped jobs cannot be published, and a condition would hide them forever.
-        if not (method or may_inherit) or (method == "condition" and len(skipped) >= MAX_SKIPPED):
+        would_hide_skipped = method == "condition" and len(skipped) >= MAX_SKIPPED
+        if would_hide_skipped or not (method or may_inherit):
             self.on = False
         elif self._renewal.fire():
+            published_ids = skipped if method == "condition" else ()
             params = {
                 "at_insert": method == "delay",
                 "at_commit": method in ("delay", "reservation") or may_inherit,
@@ -60,14 +61,12 @@ class HeadStart:
                 "checks": head_start.checks_of(adoption),
                 "condition": claim_condition.digest(adoption) if method == "condition" else None,
                 # An id that is not valid UTF-8 cannot be a parameter.
-                "skipped": [job_id.encode(errors="replace").decode() for job_id in skipped]
-                if method == "condition"
-                else [],
+                "skipped": [job_id.encode(errors="replace").decode() for job_id in published_ids],
             }
             renew = statement("adopt/cutover/head_start/renew")
             ((is_deferred,),) = self._database.query(renew, {**names(adoption), **params})
             self.on = is_deferred is not None
-            if is_deferred and isinstance(adoption.adapter, Table):
+            if is_deferred and adoption.adapter.records_hidden_jobs:
                 self._database.query(statement("adopt/cutover/reservations/hold_lock"), names(adoption))
 
     def longest_pause_s(self, poll_s: float) -> float:

@@ -93,7 +93,10 @@ class _ReservedRows(Table):
             self._ordered_options = self._ordered_options.with_message_id(message_id)
 
     def names(self) -> Mapping[str, Composable]:
-        return {**super().names(), "jobs": self._rows, **({"has_keys": SQL("false")} if self._any_key else {})}
+        names = {**super().names(), "jobs": self._rows}
+        if self._any_key:
+            names["has_keys"] = SQL("false")
+        return names
 
     def statement(self, name: str, **instead: Composable) -> Composed:
         if name == "forget":
@@ -153,7 +156,7 @@ class Reservations:
         return len(ctids) - self._return_to_table(conn, ctids, mode)
 
     def _lock(self, conn: psycopg.Connection[Any], limit: int, age_s: float) -> list[str]:
-        if not isinstance(self._adoption.adapter, Table):
+        if not self._adoption.adapter.records_hidden_jobs:
             return []
         schema, table = self._adoption.adapter.table
         params = {
@@ -196,7 +199,8 @@ class Reservations:
             return 0
         conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
         shapes = self._shapes(conn, reserved_ctids)
-        if self._renamed and (unclear_ctids := [ctid for shape in shapes if shape.unclear for ctid in shape.ctids]):
+        unclear_ctids = [ctid for shape in shapes if shape.unclear for ctid in shape.ctids]
+        if self._renamed and unclear_ctids:
             renamed_rows = conn.execute(_sql("rename"), {"places": unclear_ctids, "names": Jsonb(dict(self._renamed))})
             reserved_ctids = self._still_reserved(conn, [*reserved_ctids, *(ctid for (ctid,) in renamed_rows)])
             shapes = self._shapes(conn, reserved_ctids)

@@ -13,7 +13,6 @@ from relay.adopt.cutover.head_start import method_of
 from relay.adopt.cutover.renewal import RENEW_INTERVAL_S, HeadStart
 from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.cutover.throttle import Throttle, record_native_use
-from relay.adopt.libraries.table import Table
 from relay.adopt.polling.conversion import MOVE_ALL
 from relay.adopt.polling.pacing import IDLE_POLL_FRACTION, MIN_PAUSE_S
 from relay.adopt.polling.poller import Poller
@@ -48,10 +47,12 @@ class CutoverRollout:
         self._session_scan = Interval(SESSION_SCAN_INTERVAL_S)
 
     def run_batch(self, conn: psycopg.Connection[Any], state: State, capacity: int) -> Batch | None:
-        self._state, mode = state, state.mode
+        self._state = state
+        mode = state.mode
         # After a batch of reserved jobs, the table is polled in a separate transaction, so that a failed poll does not
         # roll back their move.
-        follows_reserved, self._last_batch.is_partial = self._last_batch.is_partial, False
+        follows_reserved = self._last_batch.is_partial
+        self._last_batch.is_partial = False
         self._detect_workers(conn)
         if not (capacity and mode.share):
             self._release_late_jobs(conn)
@@ -146,7 +147,8 @@ class CutoverRollout:
     def _detect_workers(self, conn: psycopg.Connection[Any]) -> None:
         if self._throttle_connection != self._database.connections:
             # A reconnect may follow a failover or a crash, after which the table's statistics are not comparable.
-            self._throttle, self._throttle_connection = Throttle(self._adoption), self._database.connections
+            self._throttle = Throttle(self._adoption)
+            self._throttle_connection = self._database.connections
         self._throttle.detect(conn, self._state.mode.share)
 
     def _refuse_running_workers(self, conn: psycopg.Connection[Any]) -> None:
@@ -158,7 +160,8 @@ class CutoverRollout:
 
     def _has_hidden_jobs(self, conn: psycopg.Connection[Any]) -> bool:
         """Return whether a trigger has reserved or delayed jobs. Without any cut-over, no query is needed."""
-        if not ((self._state.rollout_version or self._adoption.cutover) and isinstance(self._adoption.adapter, Table)):
+        has_cutover = self._state.rollout_version or self._adoption.cutover
+        if not (has_cutover and self._adoption.adapter.records_hidden_jobs):
             return False
         ((has_jobs,),) = conn.execute(statement("adopt/cutover/head_start/has_jobs"), {"adoption": self._adoption.name})
         return bool(has_jobs)

@@ -93,15 +93,15 @@ class Shape:
 
 
 def read_shapes(conn: psycopg.Connection[Any], library: Library, ctids: Sequence[str], origin: Origin) -> list[Shape]:
-    """Group the saved rows at `places` by their columns, the oldest first."""
+    """Group the saved rows at `ctids` by their columns, the oldest first."""
     schema, table = library.table
     rows = conn.execute(statement("adopt/cutover/saved_rows/columns"), {"schema": schema, "table": table}).fetchall()
     table_id = rows[0][0] if rows else None
     slots = [Slot(*row[1:]) for row in rows]
+    first_values = {slot.name: slot.first_value for slot in slots if slot.name and not slot.is_generated}
     shapes = []
-    for keys, layout, shape_ctids in conn.execute(
-        statement(f"{origin.topic}/shapes"), {"places": list(ctids)}
-    ).fetchall():
+    groups = conn.execute(statement(f"{origin.topic}/shapes"), {"places": list(ctids)}).fetchall()
+    for keys, layout, shape_ctids in groups:
         saved = [key for key in keys if key not in ("", LAYOUT_KEY)]
         try:
             renamed = find_renames(saved, layout, table_id, slots)
@@ -109,12 +109,8 @@ def read_shapes(conn: psycopg.Connection[Any], library: Library, ctids: Sequence
             shapes.append(Shape(origin, shape_ctids, saved, unclear=str(error)))
             continue
         names = [renamed.get(name, name) for name in saved]
-        added = {
-            slot.name: slot.first_value for slot in slots if slot.name not in (None, *names) and not slot.is_generated
-        }
-        shapes.append(
-            Shape(origin, shape_ctids, names, renamed, {name: value for name, value in added.items() if name})
-        )
+        added = {name: value for name, value in first_values.items() if name not in names}
+        shapes.append(Shape(origin, shape_ctids, names, renamed, added))
     return shapes
 
 
@@ -134,10 +130,12 @@ def find_renames(
     if numbers:
         names_by_number = {str(slot.number): slot.name for slot in slots}
         pairs = zip(saved, map(names_by_number.get, numbers.split(",")), strict=False)
-        renamed = {old: new for old, new in pairs if new not in (None, old) and new}
+        renamed = {old: new for old, new in pairs if new and new != old}
         # If another column has taken over a saved name, the value could belong to either column. That depends on the
         # data that the migration has copied.
-        if reused_names := {*renamed} & {*names_by_number.values()} | {*renamed.values()} & {*saved}:
+        old_names_in_use = set(renamed) & set(names_by_number.values())
+        new_names_saved = set(renamed.values()) & set(saved)
+        if reused_names := old_names_in_use | new_names_saved:
             raise UnclearColumns(f"the name {', '.join(sorted(reused_names))} has passed to another column")
         return renamed
     candidates = _possible_renames(saved, slots)
@@ -164,9 +162,9 @@ def _possible_renames(saved: Sequence[str], slots: Sequence[Slot]) -> set[tuple[
                 elif slot.name and slot.name not in saved and saved[matched] not in current_names:
                     transitions.append((matched + 1, ((saved[matched], slot.name),)))
             for next_matched, rename in transitions:
-                renames_by_count[next_matched] = set(
-                    sorted({*renames_by_count.get(next_matched, ()), *(renames + rename for renames in candidates)})[:2]
-                )
+                extended = {renames + rename for renames in candidates}
+                merged = extended | renames_by_count.get(next_matched, set())
+                renames_by_count[next_matched] = set(sorted(merged)[:2])
     return renames_by_count.get(len(saved), set())
 
 
@@ -179,9 +177,8 @@ def _match_by_name(saved: Sequence[str], slots: Sequence[Slot], *, is_other_tabl
         raise UnclearColumns(f"{', '.join(missing_names)} was dropped, or renamed to {' or '.join(new_names)}")
     # A rebuilt table may order its columns differently, so the order is compared only within the same table.
     kept_names = [name for name in saved if name in current_names]
-    if not is_other_table and (
-        moved_names := [old for old, current in zip(kept_names, current_names, strict=False) if old != current]
-    ):
+    moved_names = [old for old, current in zip(kept_names, current_names, strict=False) if old != current]
+    if moved_names and not is_other_table:
         raise UnclearColumns(f"the name {moved_names[0]} may have passed to another column")
     return {}
 

@@ -238,7 +238,7 @@ def _trigger_warnings(
 def baseline(database: Database, status: CutoverStatus, adoption: AdoptionSettings) -> dict[str, Any]:
     """Return the native table's counts of `inserts` and `waiting` jobs, to be logged just after a change of share.
 
-    `CutoverStatus.measured_share` is later computed from them. `waiting` is the due and scheduled jobs of `current`,
+    `CutoverStatus.measured_share` is later computed from them. `waiting` is the due and scheduled jobs of `status`,
     plus those that relays have moved since the change.
     """
     schema, table = adoption.adapter.table

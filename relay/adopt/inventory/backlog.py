@@ -15,7 +15,6 @@ from relay.admin.source_tables import configured_adoptions
 from relay.adopt.inventory.abandoned import Abandoned, find_abandoned, is_small
 from relay.adopt.inventory.row_counts import count_excluded
 from relay.adopt.libraries import table_checks
-from relay.adopt.libraries.custom_table.indexes import needed_indexes
 from relay.adopt.libraries.table import Table
 from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.mover import Mover
@@ -89,13 +88,9 @@ def count_backlog(
         begin_reading(conn, adoption.adapter)
         if not is_checked:
             table_checks.check(conn, adoption, thorough=False)
-        if isinstance(adapter, Table):
-            if not any(needed_indexes(adapter)):
-                conn.execute(statement("adopt/inventory/report/prefer_index"))
-            sample = adapter.due_sample()
-        else:
-            sample = adapter.statement("sample")
-        query = SQL(statement("adopt/inventory/report/backlog")).format(sample=sample)
+        if adapter.has_polling_indexes():
+            conn.execute(statement("adopt/inventory/report/prefer_index"))
+        query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adapter.due_sample())
         params = {"limit": MOST_COUNTED, "share": share, "left_out": list(left_out), "tracked": list(tracked)}
         params |= {"copying": False, "scheduled": False, "head_start": 0}
         params["most_watched"] = MAX_WATCHED
@@ -182,7 +177,7 @@ class BacklogWatch:
 
     def _new_report(self, database: Database, share: int) -> dict[str, Any]:
         adoption = self._adoption
-        has_workers = self._adoption.has_native_workers(share)
+        has_workers = adoption.has_native_workers(share)
         backlog = count_backlog(
             database,
             adoption,
@@ -225,12 +220,13 @@ class BacklogWatch:
         totals = dict(self._mover.round_seconds)
         adapter = self._adoption.adapter
         seconds = {outcome: total - self._round_seconds[outcome] for outcome, total in totals.items()}
+        has_polled = moved > self._moved or seconds[Outcome.IDLE] > 0
         polling = Polling(
             rows_per_second=(moved - self._moved) / elapsed_s,
             busy_fraction=seconds[Outcome.MOVED] / elapsed_s,
             was_blocked=seconds[Outcome.BLOCKED] > 0,
-            passes_first_row=first_id == self._first_id and (moved > self._moved or seconds[Outcome.IDLE] > 0),
-            lacks_index=isinstance(adapter, Table) and any(needed_indexes(adapter)),
+            passes_first_row=first_id == self._first_id and has_polled,
+            lacks_index=bool(adapter.missing_polling_indexes()),
             runs_triggers=isinstance(adapter, Table) and adapter.has_side_effects,
         )
         self._first_id = first_id
@@ -253,14 +249,18 @@ class BacklogWatch:
 
     def shown(self) -> dict[str, Any]:
         """Return the fields of the adoption's report. Any thread may call this."""
-        report = self._report
+        fields = dict(self._report)
         abandoned = self._abandoned
-        counts = report and {**report, "count_age_seconds": round(time.monotonic() - self._counted_at, 3)}
+        if fields:
+            fields["count_age_seconds"] = round(time.monotonic() - self._counted_at, 3)
         if self._native_row_left_at is not None:
-            counts = {**counts, "workers_idle_seconds": round(time.monotonic() - self._native_row_left_at, 3)}
+            fields["workers_idle_seconds"] = round(time.monotonic() - self._native_row_left_at, 3)
         if self._excluded_rows is not None:
-            counts = {**counts, "excluded_rows": self._excluded_rows}
-        return {**counts, "abandoned": abandoned.text, "abandoned_rows": abandoned.rows} if abandoned else counts
+            fields["excluded_rows"] = self._excluded_rows
+        if abandoned:
+            fields["abandoned"] = abandoned.text
+            fields["abandoned_rows"] = abandoned.rows
+        return fields
 
 
 def current_source_tables(
@@ -280,9 +280,10 @@ def current_source_tables(
     for adoption in adoptions:
         name = ".".join(adoption.adapter.table)
         reported_table = tables.get((name, adoption.name))
-        if counted_table := _count_table(
+        counted_table = _count_table(
             database, settings.service, adoption, reported_table, thorough=thorough, max_age=max_age
-        ):
+        )
+        if counted_table:
             counted_table.is_bridge = adoption.is_bridge
             tables[name, adoption.name] = counted_table
     return sorted(tables.values(), key=lambda table: (table.name, table.adoption or ""))
@@ -324,7 +325,8 @@ def _count_table(
         return table if table.returned_rows else None
     if adoption.is_bridge and share < 100:
         with suppress(RelayError):
-            if (full_backlog := count_backlog(database, adoption, 100)).rows:
+            full_backlog = count_backlog(database, adoption, 100)
+            if full_backlog.rows:
                 return _with_count(table, full_backlog, partial_share_warning(adoption.name, share))
     if table.backlog is not None and adoption.has_native_workers(share):
         return table  # Only a relay knows which jobs it has skipped.
@@ -359,7 +361,8 @@ def _workers_take_rows(database: Database, adoption: AdoptionSettings, share: in
 def _with_count(table: SourceTable, backlog: Backlog, problem: str | None) -> SourceTable:
     # Abandoned rows and rows without timestamps have no age in this count, so keep the age that a relay has observed.
     if backlog.oldest_seconds is not None:
-        table.oldest_seconds = max(backlog.oldest_seconds, (table.oldest_seconds or 0.0) if table.abandoned else 0.0)
+        observed_s = table.oldest_seconds if table.abandoned else None
+        table.oldest_seconds = max(backlog.oldest_seconds, observed_s or 0.0)
     table.backlog = backlog.rows + table.abandoned_rows
     table.is_capped = backlog.is_capped or table.abandoned_rows >= MOST_COUNTED
     table.count_age_seconds = 0.0

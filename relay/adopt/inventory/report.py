@@ -139,8 +139,9 @@ def read_inventory(
             statement("adopt/inventory/report/grants"), {"schema": schema, "table": table}
         ).fetchall()
         is_custom_cutover = adoption.cutover is not None and isinstance(library, Table)
-        has_trigger = is_custom_cutover and adoption.head_start and library.options.head_start_by != "condition"
-        definer_notes = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
+        definer_notes = []
+        if is_custom_cutover and adoption.head_start and library.options.head_start_by != "condition":
+            definer_notes = definer_warnings(conn, library.table, library.options.head_start_by)
         abandoned = abandoned_warnings(conn, adoption) if with_counts else []
         warnings = exhausted_warnings(conn, adoption)
     jobs = [job for page in pages for job in page]
@@ -148,13 +149,12 @@ def read_inventory(
     job_examples = examples(adoption, sink, jobs, payload=payload)
     kinds = [count.kind for count in counts] if with_counts else {job["kind"] for job in jobs}
     warnings += kind_warnings(adoption, sink, kinds)
-    warnings += [*definer_notes, *_key_warnings(jobs)] if is_custom_cutover else []
-    if isinstance(library, Table) and library.order_caveat and sink and sink.ordered:
+    if is_custom_cutover:
+        warnings += [*definer_notes, *_key_warnings(jobs)]
+    if library.order_caveat and sink and sink.ordered:
         warnings.append(library.order_caveat)
-    if isinstance(library, Table) and library.message_id_warning:
-        warnings.append(library.message_id_warning)
-    if isinstance(library, Table) and sink and (header_warning := dropped_headers_warning(library, sink)):
-        warnings.append(header_warning)
+    if isinstance(library, Table):
+        warnings += _message_warnings(library, sink)
     warnings += abandoned
     skip_reasons = {group.reason for group in skipped_groups}
     warnings += [
@@ -174,6 +174,12 @@ def abandoned_warnings(conn: psycopg.Connection[Any], adoption: AdoptionSettings
     is_searchable = adoption.is_bridge and isinstance(table, Table) and table.failing is None
     abandoned = find_abandoned(conn, adoption) if is_searchable else None
     return [abandoned.text] if abandoned else []
+
+
+def _message_warnings(table: Table, sink: SinkSettings | None) -> list[str]:
+    """Warn of message ids that may repeat, and of headers that the sink drops."""
+    header_warning = dropped_headers_warning(table, sink) if sink else None
+    return [warning for warning in (table.message_id_warning, header_warning) if warning]
 
 
 def _key_warnings(jobs: Sequence[dict[str, Any]]) -> list[str]:
@@ -316,9 +322,11 @@ def _set_percentiles(counts: Sequence[KindCount], jobs: Sequence[dict[str, Any]]
         sorted_ages = sorted(ages[count.kind, count.queue])
         count.sampled = len(sorted_sizes)
         if sorted_sizes:
-            count.size_p50, count.size_p99 = _percentile(sorted_sizes, 0.5), _percentile(sorted_sizes, 0.99)
+            count.size_p50 = _percentile(sorted_sizes, 0.5)
+            count.size_p99 = _percentile(sorted_sizes, 0.99)
         if sorted_ages:
-            count.age_p50, count.age_p99 = _percentile(sorted_ages, 0.5), _percentile(sorted_ages, 0.99)
+            count.age_p50 = _percentile(sorted_ages, 0.5)
+            count.age_p99 = _percentile(sorted_ages, 0.99)
 
 
 def _percentile(values: list[Any], fraction: float) -> Any:

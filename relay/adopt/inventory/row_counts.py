@@ -58,8 +58,10 @@ def count_excluded(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     reasons = [_sql("reason", term=_all_of([term]), reason=_reason(table, term)) for term in terms or ["true"]]
     if (rows := _query(conn, adoption, "excluded", reasons=SQL(" ").join(reasons), terms=_all_of(terms))) is None:
         return None
-    other_count = sum(count for _, count in rows[MAX_REASONS:])
-    return dict(rows[:MAX_REASONS]) | ({"other reasons": other_count} if other_count else {})
+    counts = dict(rows[:MAX_REASONS])
+    if other_count := sum(count for _, count in rows[MAX_REASONS:]):
+        counts["other reasons"] = other_count
+    return counts
 
 
 def count_done(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, term: str = "true") -> int:
@@ -96,7 +98,8 @@ def _all_of(terms: list[str]) -> Composable:
 
 def _reason(table: Table, term: str) -> Composable:
     """Return the SQL that says why a row fails `term`. Only states are quoted, because other values may be private."""
-    if isinstance(state := table.options.state, str) and state in names_in(term):
+    state = table.options.state
+    if isinstance(state, str) and state in names_in(term):
         return _sql("state", name=literal(state), column=raw(state))
     return literal(re.sub(r'^not \(([\w"]+) is null\)$', r"\1 is not null", f"not ({term})"))
 
@@ -107,11 +110,14 @@ def _not_done(table: Table) -> Composable:
     state = table.options.state
     terms = [term for term in _terms(table) if names_in(term) & changes.keys()]
     names = [name for name in changes if any(name in names_in(term) for term in terms)]
+    state_names = [name for name in names if name == state]
+    time_names = [name for name in names if changes[name] == NOW]
     # Beside a state or a time, other changes only reset a lock, an error or a counter.
-    marks = [name for name in names if name == state] or [name for name in names if changes[name] == NOW] or names
+    marks = state_names or time_names or names
     conditions = [_all_of(terms)]
     for name in marks:
-        if (value := changes[name]) == NOW or isinstance(value, Expression):
+        value = changes[name]
+        if value == NOW or isinstance(value, Expression):
             conditions.append(part("empty", raw(name)))
         else:
             conditions.append(_sql("differs", column=raw(name), value=literal(None if value == NULL else str(value))))

@@ -17,6 +17,7 @@ from relay.adopt.libraries.custom_table.checks import JSON_TYPES, NUMBERS, TIMES
 from relay.adopt.libraries.custom_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
 from relay.adopt.libraries.custom_table.failing_rows import FailingRow
 from relay.adopt.libraries.custom_table.fragments import AND, LOCAL, TRUE, Fragments, literal_array, part
+from relay.adopt.libraries.custom_table.indexes import NeededIndex, find_needed_indexes
 from relay.adopt.libraries.custom_table.large_objects import unread_large_objects
 from relay.adopt.libraries.custom_table.options import Expression, Source, columns_of
 from relay.adopt.libraries.custom_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
@@ -50,6 +51,7 @@ class Table(Library):
         "A worker's claim must check a column that done changes, such as the state, or it can take a moved job.",
         "A row that stands for a schedule moves like any job, and is then finished: leave it out with where.",
     )
+    records_hidden_jobs = True
     Options = TableOptions
     options: TableOptions
 
@@ -60,14 +62,13 @@ class Table(Library):
         options.check()
         self._column_types: Mapping[str, str] = {}
         self._expression_types: Mapping[Source, str] = {}
-        self._rounds_time = self._has_json_body = False
+        self._rounds_time = False
+        self._has_json_body = False
         self._delay: DelayColumn | str = "the table has not been read"
         self._deferred_check: str | None = None
         self.failing: Sequence[FailingRow] | None = None
         """The rows that statements leave out; None while no expression fails. See `Fragments.failing`."""
         self.definition: Definition | None = None
-        self.order_caveat: str | None = None
-        """A warning if a key's rows may move out of write order; otherwise None."""
         self.floor_column: str | None = None
         """The sort column for the scan floor, the lower bound at which polls start; None if no column is suitable."""
         self.has_side_effects = True
@@ -103,7 +104,9 @@ class Table(Library):
         return dict([*self._column_types.items(), *self._expression_types.items()])
 
     def statement(self, name: str, **instead: Composable) -> Composed:
-        return super().statement("take_keys" if name == "take" and self.options.key else name, **instead)
+        if name == "take" and self.options.key:
+            name = "take_keys"
+        return super().statement(name, **instead)
 
     def due_sample(self) -> Composed:
         """Return the statement `sample` without the scheduled jobs, which could otherwise use up its limit."""
@@ -113,8 +116,12 @@ class Table(Library):
 
     def has(self, name: str) -> bool:
         options = self.options
-        required_settings = {"message_ids": options.message_id, "wake": options.notify, "unfinished": options.changes}
-        required_settings["created_at"] = options.created_at
+        required_settings = {
+            "message_ids": options.message_id,
+            "wake": options.notify,
+            "unfinished": options.changes,
+            "created_at": options.created_at,
+        }
         return bool(required_settings.get(name, True)) and super().has(name)
 
     def finishing(self) -> Sequence[str]:
@@ -173,6 +180,19 @@ class Table(Library):
         self.floor_column = next(
             (column for column in candidates if self._types.get(column) in (*NUMBERS, *TIMES)), None
         )
+
+    def needed_indexes(self) -> list[NeededIndex]:
+        """Return the indexes that polling needs and the table lacks. Call `table_checks.problems` first."""
+        definition = self.definition
+        if definition is None or not definition.is_table:
+            return []
+        return list(find_needed_indexes(self.table, definition, self.sql, is_partitioned=self.is_partitioned))
+
+    def missing_polling_indexes(self) -> list[str]:
+        return [index.sql for index in self.needed_indexes()]
+
+    def has_polling_indexes(self) -> bool:
+        return not self.needed_indexes()
 
     def above_floor(self) -> Composable:
         """Return the condition that a row's `floor_column` is at least the parameter `floor`."""
@@ -252,7 +272,7 @@ class Table(Library):
 
     def time_column(self) -> TimeColumn | None:
         options = self.options
-        column = self.options.run_at
+        column = options.run_at
         # A delayed job would not meet a condition such as `run_at <= now()`, so no relay would take it.
         is_in_condition = any(column in columns_of(condition) for condition in options.conditions)
         if not isinstance(column, str) or self._rounds_time or is_in_condition:
@@ -271,9 +291,11 @@ class Table(Library):
             return None if self._reservation_obstacle() else method
         if method == "condition":
             return method
-        # If a cut-over is already delaying jobs, it continues despite the risk, and the user gets a warning.
         column = self.delay_column
-        return "delay" if column and (column.is_in_use or not self.delay_risk()) else None
+        if column is None:
+            return None
+        # If a cut-over is already delaying jobs, it continues despite the risk, and the user gets a warning.
+        return "delay" if column.is_in_use or not self.delay_risk() else None
 
     def delay_risk(self) -> str | None:
         """Return the known risk of delaying jobs; None if there is none, or if the user has set `head_start_by`."""
@@ -366,10 +388,11 @@ class Table(Library):
         if column is not None:
             text = statement("adopt/cutover/delays/is_noted").rstrip()
             is_noted = SQL(text).format(id=names["id"], column=identifier(column.name))
+        lookup_by_ctid = {"id_parts": SQL("t.ctid"), "same_id": SQL("t.ctid = f.ctid")} if self.key_columns else {}
         return {
             **dict.fromkeys(("jobs", "stored"), identifier(*self.table)),
             **names,
-            **({"id_parts": SQL("t.ctid"), "same_id": SQL("t.ctid = f.ctid")} if self.key_columns else {}),
+            **lookup_by_ctid,
             **dict.fromkeys(("metadata", "metadata_names"), SQL("")),
             "above_floor": TRUE,
             "due_soon": self._due_soon(),
@@ -384,7 +407,9 @@ class Table(Library):
     def _due_soon(self) -> Composable:
         """Return an upper bound of `run_at` at which an index scan can stop, so that it skips the scheduled jobs."""
         name = self.options.run_at
-        column = self.definition.columns.get(name) if self.definition and isinstance(name, str) else None
+        if self.definition is None or not isinstance(name, str):
+            return TRUE
+        column = self.definition.columns.get(name)
         if column is None or not column.not_null:
             return TRUE
         return part("due_soon_local" if column.type == LOCAL else "due_soon", identifier("t", column.name))
@@ -412,9 +437,13 @@ class Table(Library):
         if self.options.default_priority is not None:
             return self.options.default_priority
         column = self.definition.columns.get(str(self.options.priority)) if self.definition else None
-        return (column.default_number if column else None) or 0
+        if column is None:
+            return 0
+        return column.default_number or 0
 
     def priority_direction(self) -> Literal["smaller", "larger"] | None:
         """Return the direction that `order` gives the priority; None if it does not name the priority."""
         descending = self.options.sorting.get(self.options.priority or "")
-        return None if descending is None else "larger" if descending else "smaller"
+        if descending is None:
+            return None
+        return "larger" if descending else "smaller"

@@ -148,6 +148,7 @@ def _read_tables(conn: psycopg.Connection[Any], library: Library) -> tuple[Table
             for privilege, is_granted in (("select", may_select), ("delete", may_delete))
             if not is_granted
         )
+    # Other threads share the adapter, so both facts change together.
     library.installed, library.denied = tables, frozenset(denied)
     library.adapt(tables)
     return tables, secured_tables
@@ -180,12 +181,15 @@ def unknown(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[s
     if library.table_prefix is None:
         return warnings
     known_names = [name for _, name in (*library.relations().values(), *library.expected())]
-    return warnings + [
-        f"table {schema}.{name} is not known to the relay: its data about a job does not move with the job"
-        for table_schema, name in sorted(conn.execute(statement("adopt/libraries/table_checks/tables")))
-        if table_schema == schema and name.startswith(library.table_prefix) and name not in known_names
-        if not any(fnmatchcase(name, pattern) for pattern in library.other_tables)
-    ]
+    for table_schema, name in sorted(conn.execute(statement("adopt/libraries/table_checks/tables"))):
+        if table_schema != schema or not name.startswith(library.table_prefix):
+            continue
+        is_known = name in known_names or any(fnmatchcase(name, pattern) for pattern in library.other_tables)
+        if not is_known:
+            warnings.append(
+                f"table {schema}.{name} is not known to the relay: its data about a job does not move with the job"
+            )
+    return warnings
 
 
 def grants(conn: psycopg.Connection[Any], library: Library, role: str | None = None) -> list[tuple[str, bool]]:
@@ -196,7 +200,8 @@ def grants(conn: psycopg.Connection[Any], library: Library, role: str | None = N
         "tables": [table for _, table in privileges],
         "role": role,
         "privileges": list(privileges.values()),
-        **dict(zip(("schema", "table"), library.table, strict=True)),
+        "schema": library.table[0],
+        "table": library.table[1],
     }
     return conn.execute(statement("adopt/libraries/table_checks/grants"), params).fetchall()
 
@@ -208,10 +213,12 @@ def explain(error: RelayError, library: Library) -> str:
     about the relay's own tables.
     """
     cause = error.__cause__
-    if isinstance(cause, psycopg.Error) and is_row_error(cause) and cause.sqlstate != "P0001":
+    if not isinstance(cause, psycopg.Error):
+        return str(error)
+    if is_row_error(cause) and cause.sqlstate != "P0001":
         # The database's own text would quote the value.
         return f"the database cannot handle a value of some job: {type(cause).__name__} ({cause.sqlstate})"
-    text = (cause.diag.message_primary if isinstance(cause, psycopg.Error) else None) or str(error)
+    text = cause.diag.message_primary or str(error)
     if isinstance(cause, pg.InsufficientPrivilege) and cause.diag.source_function == "inv_open":
         return f"{text}: grants on the table do not cover its large objects; see {large_objects.GUIDE}"
     if isinstance(cause, pg.InsufficientPrivilege) and _is_about_other_object(cause, library):

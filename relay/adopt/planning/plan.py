@@ -12,7 +12,7 @@ from typing import Any
 import psycopg
 from psycopg.sql import SQL, Identifier
 
-from relay.adopt.cutover import claim_condition, head_start
+from relay.adopt.cutover import claim_condition, delays, head_start
 from relay.adopt.cutover.producers import MissingPrivileges
 from relay.adopt.cutover.stages import runs_as_bridge
 from relay.adopt.inventory.obstacles import relation_problem
@@ -21,7 +21,6 @@ from relay.adopt.inventory.row_counts import passed_over_question, read_progress
 from relay.adopt.inventory.sample import Sample
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.catalog import read_definition
-from relay.adopt.libraries.custom_table.indexes import missing_indexes
 from relay.adopt.libraries.custom_table.unsent_columns import unsent_columns
 from relay.adopt.libraries.custom_table.write_order import find_counters, find_write_order
 from relay.adopt.libraries.sql_text import names_in
@@ -132,15 +131,19 @@ class Planner:
         if target not in (None, Table.name):
             table = self.table_named(str(target), libraries)
             return [plan for plan in plans if plan.table == ".".join(table)] or [self._custom_table_plan(table)]
+        custom_plans = [self._custom_table_plan(table) for table in self._custom_tables()]
+        return custom_plans if target else [*plans, *custom_plans]
+
+    def _custom_tables(self) -> Iterator[Relation]:
+        """Yield the custom tables that are adopted, and those that look like a queue."""
         adopted_tables = {
             adoption.adapter.table for adoption in self._adoptions() if isinstance(adoption.adapter, Table)
         }
-        custom_plans = [
-            self._custom_table_plan(table)
-            for table, types in self._tables.items()
-            if table in adopted_tables or (table not in self._library_tables and is_queue(self._database, table, types))
-        ] + [self._custom_table_plan(table) for table in self._other_relations if table in adopted_tables]
-        return custom_plans if target else [*plans, *custom_plans]
+        for table, types in self._tables.items():
+            is_candidate = table not in self._library_tables
+            if table in adopted_tables or (is_candidate and is_queue(self._database, table, types)):
+                yield table
+        yield from (table for table in self._other_relations if table in adopted_tables)
 
     def table_named(self, target: str, libraries: Sequence[str] = ()) -> Relation:
         """Return the schema and name of a table. Raises `UsageError`, which may also suggest one of `libraries`."""
@@ -156,9 +159,8 @@ class Planner:
             if matches:
                 return matches[0]
         known_names = [*libraries, *(name for _, name in self._tables)]
-        raise UsageError(
-            f'expected {"a library or " if libraries else ""}a table ({nearest(target, known_names)}), got "{target}"'
-        )
+        expected = "a library or a table" if libraries else "a table"
+        raise UsageError(f'expected {expected} ({nearest(target, known_names)}), got "{target}"')
 
     def library_keys(self, table: Relation) -> dict[str, Any] | None:
         """Return the settings that select the job library to which a table belongs; None for a custom table.
@@ -180,8 +182,7 @@ class Planner:
                 with self._database.transaction() as conn:
                     problems = adoption.adapter.check(table_checks.adapt(conn, adoption.adapter))
                 if not problems and _belongs_to_library(table, adoption.adapter):
-                    stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
-                    matches[adoption.adapter.table] = {"library": name, **keys, **stay_if}
+                    matches[adoption.adapter.table] = {"library": name, **keys, **_stay_if_keys(adoption)}
         if matches and table not in matches:
             names = " or ".join(map(".".join, matches))
             raise UsageError(f"{'.'.join(table)} belongs to a job library: pass its jobs table, {names}")
@@ -208,17 +209,16 @@ class Planner:
             # A table with the right name but other columns, outside the default schema, is usually unrelated.
             if problems and "schema" in keys and not is_requested:
                 continue
-            self._library_tables.update(
-                table for table in self._tables if not problems and _belongs_to_library(table, adoption.adapter)
-            )
+            if not problems:
+                self._library_tables.update(
+                    table for table in self._tables if _belongs_to_library(table, adoption.adapter)
+                )
             self._names.add(name)
             if existing_adoption := self._find_adoption(library_class, adoption.adapter.table):
                 yield self._existing_plan(existing_adoption)
                 continue
             plan = self._plan(adoption)
-            # A move would lose the value of an unknown column, so suggest skipping the jobs that have one.
-            stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
-            self._configure(plan, suggested_sink, keys, stay_if, {})
+            self._configure(plan, suggested_sink, keys, _stay_if_keys(adoption), {})
             yield plan
 
     def _custom_table_plan(self, table: Relation) -> Plan:
@@ -238,7 +238,8 @@ class Planner:
                 draft_outbox(draft)
             sink = plan_sinks.for_custom_table(draft.keys, self._sink_type, self._existing)
             fit_to_sink(draft, plan_sinks.keys_in_use(self._existing, sink))
-        location = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
+        location = {} if table[0] == Table.schema else {"schema": table[0]}
+        location["table"] = table[1]
         keys = draft.keys
         name = self.free_name("-".join(location.values()))
         self._names.add(name)
@@ -251,9 +252,8 @@ class Planner:
             plan.problem = f"complete the key {error.name} {next_steps}"
         else:
             cutover = _cutover_keys(adoption)
-            if definition.runs_untrusted_code(
-                " ".join(expression.sql for expression in adoption.adapter.options.expressions)
-            ):
+            drafted_sql = " ".join(expression.sql for expression in adoption.adapter.options.expressions)
+            if definition.runs_untrusted_code(drafted_sql):
                 plan.problem = (
                     f"casts or functions of the table's owner would run with this role: check the SQL {next_steps}"
                 )
@@ -262,7 +262,8 @@ class Planner:
                 plan.unsent_columns = unsent_columns(
                     Table.of(adoption.adapter), plan_sinks.keys_in_use(self._existing, sink)
                 )
-                plan.questions += [] if plan.problem else self._progress_questions(adoption)
+                if not plan.problem:
+                    plan.questions += self._progress_questions(adoption)
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
         plan.warning = plan.warning or first_warning(draft)
@@ -290,14 +291,10 @@ class Planner:
                 yield usable_adoption(self._existing.copy(), name)
 
     def _find_adoption(self, library: type[Library], table: Relation) -> AdoptionSettings | None:
-        return next(
-            (
-                adoption
-                for adoption in self._adoptions()
-                if type(adoption.adapter) is library and adoption.adapter.table == table
-            ),
-            None,
-        )
+        for adoption in self._adoptions():
+            if type(adoption.adapter) is library and adoption.adapter.table == table:
+                return adoption
+        return None
 
     def _existing_plan(self, adoption: AdoptionSettings) -> Plan:
         name = adoption.name
@@ -326,16 +323,19 @@ class Planner:
         except ActionRequired as error:
             plan.problem = str(error)
         else:
-            plan.version, plan.skipped, plan.unknown = inventory.version, inventory.problems, inventory.unknown
-            plan.problem, warnings = plan_sinks.refusal(inventory, sink), inventory.warnings
+            plan.version = inventory.version
+            plan.skipped = inventory.problems
+            plan.unknown = inventory.unknown
+            plan.problem = plan_sinks.refusal(inventory, sink)
+            warnings = inventory.warnings
             plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
             plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
         grant_warnings = self._add_grants(plan, adoption)
         if adoption.is_bridge:
             wake = SQL(statement("adopt/polling/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
             plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
-        if isinstance(library, Table) and not plan.problem:
-            plan.indexes = list(missing_indexes(library))
+        if not plan.problem:
+            plan.indexes = library.missing_polling_indexes()
         cautions = library.cautions() if adoption.cutover else []
         concerns = dict.fromkeys([*self._check_order(plan, adoption), *cautions, *warnings, *grant_warnings])
         plan.questions = [f"{concern[0].upper()}{concern[1:]}." for concern in concerns]
@@ -345,8 +345,9 @@ class Planner:
     def _check_order(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
         """Return any warning about a custom table's order, and add the advice on the capture trigger to `plan`."""
         library = adoption.adapter
-        if not isinstance(library, Table) or (definition := library.definition) is None:
+        if not isinstance(library, Table) or library.definition is None:
             return []
+        definition = library.definition
         with self._database.transaction() as conn:
             metadata = read_metadata(conn, library.table)
         warning = find_write_order(definition, library.options).warning
@@ -381,9 +382,8 @@ class Planner:
                 plan.changes.append(f"There is no head start: {head_start.no_head_start_warning(adoption)}")
             if adoption.cutover:
                 plan.grants.append("grant pg_read_all_stats to relay_worker;")
-            plan.problem = (
-                plan.problem or "; ".join(table_checks.hidden_rows(conn, adoption.adapter, "relay_worker")) or None
-            )
+            if not plan.problem:
+                plan.problem = "; ".join(table_checks.hidden_rows(conn, adoption.adapter, "relay_worker")) or None
         return [gap.warning("head start") for gap in privilege_gaps if gap.obstacle]
 
     def _configure(
@@ -398,10 +398,11 @@ class Planner:
         one.
         """
         sink = plan_sinks.choose(self._existing, suggested_sink, any_keys=plan.library == Table.name)
-        plan.existing += sink.sentences if sink else []
+        if sink:
+            plan.existing += sink.sentences
         adopt = {"library": plan.library, **location, "sink": sink.name if sink else plan.name, **keys}
-        sections = [
-            *([] if sink else [plan_sinks.new_section(self._existing, suggested_sink, plan.name)]),
+        sections = [] if sink else [plan_sinks.new_section(self._existing, suggested_sink, plan.name)]
+        sections += [
             section(f"adopt.{plan.name}", adopt, {key: f"guess: {question}" for key, question in plan.guesses.items()}),
             section(f"cutover.{plan.name}", cutover),
         ]
@@ -411,7 +412,6 @@ class Planner:
 def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: AdoptionSettings) -> None:
     """Add to `plan` the changes that a custom table's head start requires of the application."""
     method = head_start.method_of(adoption)
-    library = adoption.adapter
     if method == "condition":
         plan.claim_condition = claim_condition.text_of(conn, adoption)
         alias = ", in which t is the table" if "t" in names_in(plan.claim_condition) else ""
@@ -421,9 +421,9 @@ def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: Ado
         ]
     elif method == "reservation":
         plan.changes.append(f"With this head start, {head_start.APPEND_ONLY}.")
-    elif isinstance(library, Table) and library.delay_column:
+    elif column := delays.column_of(adoption.adapter):
         plan.changes.append(
-            f"A trigger sets {library.delay_column.name} up to {adoption.head_start:g} s ahead for each new job that "
+            f"A trigger sets {column.name} up to {adoption.head_start:g} s ahead for each new job that "
             "is selected for the relay. The rollout percentage is reached only if your workers wait until that time, "
             "even for a job's first attempt."
         )
@@ -441,6 +441,12 @@ def _build_adoption(
     return adoption.model_copy(update={"cutover": CutoverSettings.model_validate(_cutover_keys(adoption))})
 
 
+def _stay_if_keys(adoption: AdoptionSettings) -> dict[str, Any]:
+    # A move would lose the value of an unknown column, so suggest skipping the jobs that have one.
+    columns = table_checks.unknown_columns(adoption)
+    return {"stay_if": columns} if columns else {}
+
+
 def _is_compared(adoption: AdoptionSettings) -> bool:
     """Return whether the table is a Kafka outbox, which is checked with `relay compare` and switched in one step."""
     return adoption.is_bridge and adoption.adapter.place.sink_type == "kafka"
@@ -453,10 +459,15 @@ def _cutover_keys(adoption: AdoptionSettings) -> dict[str, Any]:
 
 def _belongs_to_library(table: Relation, library: Library) -> bool:
     """Return whether a table is one of the library's."""
+    if table in library.relations().values():
+        return True
+    schema, name = table
+    if schema != library.table[0]:
+        return False
+    has_own_schema = Library.schema not in (library.schema, schema)
     prefix = library.name if library.table_prefix is None else library.table_prefix
-    has_own_schema = library.schema != Library.schema and table[0] == library.table[0] != Library.schema
-    is_named = table[0] == library.table[0] and bool(prefix) and table[1].startswith(prefix)
-    return table in library.relations().values() or has_own_schema or is_named
+    has_prefix = bool(prefix) and name.startswith(prefix)
+    return has_own_schema or has_prefix
 
 
 def _commands(adoption: AdoptionSettings) -> Iterator[str]:

@@ -70,7 +70,7 @@ def sampled(
     """Yield up to `limit` of the adoption's waiting jobs, oldest first, in pages of rows. Nothing is locked.
 
     Once the bodies exceed `SAMPLE_BYTES` in total, `body` is None. `limit=None` reads all jobs, with every body.
-    `instead` overrides placeholders of the library's statement.
+    `overrides` replaces placeholders of the library's statement.
     """
     library = adoption.adapter
     bounds = {"limit": limit, "bytes": SAMPLE_BYTES if limit else sys.maxsize, "copying": False}

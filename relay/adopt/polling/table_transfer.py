@@ -53,7 +53,8 @@ class TableTransfer(Transfer):
 
     def log_risks(self, sinks: Collection[SinkSettings]) -> None:
         name = self.adoption.name
-        if any(sink.ordered for sink in sinks) and (reason := self._table.order_caveat):
+        reason = self._table.order_caveat
+        if reason and any(sink.ordered for sink in sinks):
             log.warning("rows may move out of order", code="adoption_unordered", adoption=name, reason=reason)
         if reason := self._table.message_id_warning:
             log.warning("message ids may repeat", code="adoption_serial_ids", adoption=name, reason=reason)
@@ -90,12 +91,14 @@ class TableTransfer(Transfer):
         above_floor = self._table.above_floor() if has_floor else TRUE
         take = self._cached(conn, (compose, has_floor), lambda: compose(above_floor))
         searches = MAX_LOCK_SEARCHES if selection.pass_locked_keys else 0
-        while not (rows := read_rows(conn, self.adoption, take, params)) and searches:
+        rows = read_rows(conn, self.adoption, take, params)
+        while searches and not rows:
             search = self._table.statement("locked_keys", above_floor=above_floor)
             if not (keys := read_rows(conn, self.adoption, search, params)):
                 break
             locked_keys.extend(key for (key,) in keys)
             searches -= 1
+            rows = read_rows(conn, self.adoption, take, params)
         return rows
 
     def _take_statement(self, above_floor: Composable) -> Composed:
@@ -114,7 +117,8 @@ class TableTransfer(Transfer):
             ((finished, still_waiting),) = self._insert(conn, moves, mode, final_clause)
         except STATEMENT_ERRORS:
             finished = still_waiting = 0
-        if still_waiting or not finished == len(moves) == len({move.job.id for move in moves}):
+        has_repeated_id = len({move.job.id for move in moves}) != len(moves)
+        if still_waiting or finished != len(moves) or has_repeated_id:
             self._stepwise.restart()
             raise BatchRefused
         return []

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 from psycopg.sql import Identifier
 
 from relay.adopt.libraries.custom_table.catalog import Definition, Index
+from relay.adopt.libraries.custom_table.fragments import Fragments
 from relay.adopt.libraries.custom_table.options import Expression, Scalar, Source, TableOptions, can_change, columns_of
 from relay.adopt.libraries.custom_table.readable import source_sql, state_condition
 from relay.adopt.libraries.sql_text import names_in, terms_of
-from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
 from relay.runtime.terminal import one_line
 
@@ -31,18 +31,13 @@ class NeededIndex(NamedTuple):
         return self.sql.replace(" on ", f" {self.name} on ", 1)
 
 
-def missing_indexes(table: Table) -> Iterator[str]:
-    """Yield the statement for each missing index, with a comment. Call `table_checks.problems` first."""
-    return (index.sql for index in needed_indexes(table))
-
-
-def needed_indexes(table: Table) -> Iterator[NeededIndex]:
-    options = table.sql.options
-    definition = table.definition
-    if definition is None or not definition.is_table:
-        return
+def find_needed_indexes(
+    table: tuple[str, str], definition: Definition, sql: Fragments, *, is_partitioned: bool
+) -> Iterator[NeededIndex]:
+    """Yield each index that polling needs and the table lacks."""
+    options = sql.options
     order = {source: is_descending for source, is_descending in options.sorting.items() if isinstance(source, str)}
-    order = order or dict.fromkeys(table.sql.id_columns(), False)
+    order = order or dict.fromkeys(sql.id_columns(), False)
 
     def index_of(rows: str, order: Mapping[str, bool], conditions: Sequence[str]) -> NeededIndex:
         sort_keys = []
@@ -52,13 +47,13 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
         template = statement("adopt/libraries/custom_table/parts/create_index").strip()
         create = template.format(
             # PostgreSQL cannot build a partitioned table's index concurrently.
-            how="" if table.is_partitioned else "concurrently ",
-            table=Identifier(*table.table).as_string(),
+            how="" if is_partitioned else "concurrently ",
+            table=Identifier(*table).as_string(),
             columns=", ".join(sort_keys),
             where=f" where {' and '.join(conditions)}" if conditions else "",
         )
         remarks = [f"Finds the {rows}."]
-        if table.is_partitioned:
+        if is_partitioned:
             remarks.append("It blocks writes, unless you first index each partition concurrently.")
         if columns := _compared_columns(definition, conditions):
             remarks.append(
