@@ -37,6 +37,7 @@ COMMITS = {
     46: "59b81bc",
     47: "6581db7",
     49: "5872017",
+    50: "657ba02",
 }
 """The commit of each release, by its schema version."""
 _RELEASES = {schema: (schema, commit) for schema, commit in COMMITS.items()} | {"1.19.1": (47, "d1c7656")}

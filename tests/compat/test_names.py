@@ -32,7 +32,7 @@ PUBLIC_MODULES[31] = [
 ]  # fmt: skip
 PUBLIC_MODULES[36] = PUBLIC_MODULES[35] = [*PUBLIC_MODULES[31], "sinks.large_payloads"]
 PUBLIC_MODULES[39] = PUBLIC_MODULES[38] = PUBLIC_MODULES[37] = [*PUBLIC_MODULES[36], "sinks.references"]
-PUBLIC_MODULES |= {schema: [*PUBLIC_MODULES[39], "relay.jobs"] for schema in (40, 41, 42, 43, 45, 46, 47, 49)}
+PUBLIC_MODULES |= {schema: [*PUBLIC_MODULES[39], "relay.jobs"] for schema in (40, 41, 42, 43, 45, 46, 47, 49, 50)}
 NEWLY_PUBLIC = []
 """Public modules that no release in `COMMITS` has. They move to `PUBLIC_MODULES` with the first that does."""
 
