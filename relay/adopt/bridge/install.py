@@ -95,13 +95,13 @@ def table_steps(database: Database, table: tuple[str, str], changed_columns: Seq
 
 def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
     """Return a table's remaining setup steps. Raises `ActionRequired` if the adoption does not fit the table."""
-    table = adoption.adapter
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
-        if problems := table_checks.problems(conn, table, may_be_hidden=True):
+        if problems := table_checks.problems(conn, adoption.adapter, may_be_hidden=True):
             raise ActionRequired(f"{adoption.title}: {'; '.join(problems)}")
-    if not (isinstance(table, Table) and gets_bridge_steps(database, adoption)):
+    if not gets_bridge_steps(database, adoption):
         return _migration_grants(database, adoption)
+    table = Table.of(adoption.adapter)
     steps = table_steps(database, table.table, list(table.options.changes))
     for index in table.needed_indexes():
         parameters = {"schema": table.table[0], "table": table.table[1], "index": index.name}

@@ -212,12 +212,12 @@ def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
         table_privileges = ["select", "insert", *library.finishing()]
         return producers.roles_missing_privileges(conn, library, ["head_starts", "own_reserved_jobs"], table_privileges)
     basic_missing_grants = producers.roles_missing_privileges(conn, library, ["head_starts"], [])
-    if not isinstance(library, Table):
+    if not library.records_hidden_jobs:
         return basic_missing_grants
     note_missing_grants = producers.roles_missing_privileges(
         conn, library, ["head_starts", "own_delayed_jobs"], ["select", "update"]
     )
-    if not library.is_delay_precise():
+    if not Table.of(library).is_delay_precise():
         return note_missing_grants
     # With a time in microseconds, the trigger also works without notes. So report only the roles that lack the basic
     # privileges, but offer them the grants for notes too where that is safe.

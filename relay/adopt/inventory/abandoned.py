@@ -45,6 +45,11 @@ class Abandoned(NamedTuple):
     """A line for an operator, with some ids and the remedy."""
 
 
+def is_searchable(adoption: AdoptionSettings) -> bool:
+    """Return whether the adoption bridges a custom table. Only then can a search tell which rows nobody sends."""
+    return adoption.is_bridge and isinstance(adoption.adapter, Table)
+
+
 def is_small(conn: psycopg.Connection[Any], table: Table) -> bool:
     params = {"table": Identifier(*table.table).as_string(conn), "bytes": SMALL_TABLE_BYTES}
     return conn.execute(statement("adopt/inventory/abandoned/is_small"), params).fetchone() == (True,)

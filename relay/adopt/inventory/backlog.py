@@ -12,7 +12,7 @@ import psycopg
 from psycopg.sql import SQL
 
 from relay.admin.source_tables import configured_adoptions
-from relay.adopt.inventory.abandoned import Abandoned, find_abandoned, is_small
+from relay.adopt.inventory.abandoned import Abandoned, find_abandoned, is_searchable, is_small
 from relay.adopt.inventory.row_counts import count_excluded
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.table import Table
@@ -113,11 +113,11 @@ def search_table(
     Raises:
         RelayError: the table cannot be read, or is too large for `only_if_small`.
     """
-    if not adoption.is_bridge or share < 100 or not isinstance(adoption.adapter, Table):
+    if share < 100 or not is_searchable(adoption):
         return None
     with database.transaction() as conn:
         begin_reading(conn, adoption.adapter)
-        if only_if_small and not is_small(conn, adoption.adapter):
+        if only_if_small and not is_small(conn, Table.of(adoption.adapter)):
             raise ActionRequired("the table is too large for a quick search")
         return search(conn, adoption)
 

@@ -16,7 +16,7 @@ from psycopg.rows import dict_row
 from psycopg.sql import SQL
 
 from relay.adopt.inventory import obstacles
-from relay.adopt.inventory.abandoned import find_abandoned
+from relay.adopt.inventory.abandoned import find_abandoned, is_searchable
 from relay.adopt.inventory.definers import definer_warnings
 from relay.adopt.inventory.examples import Example, examples
 from relay.adopt.inventory.row_counts import exhausted_warnings
@@ -170,9 +170,9 @@ def read_inventory(
 
 def abandoned_warnings(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
     """Warn of a bridge's rows that a former poller has claimed. Call `table_checks.check` first."""
-    table = adoption.adapter
-    is_searchable = adoption.is_bridge and isinstance(table, Table) and table.failing is None
-    abandoned = find_abandoned(conn, adoption) if is_searchable else None
+    if not is_searchable(adoption) or Table.of(adoption.adapter).failing is not None:
+        return []
+    abandoned = find_abandoned(conn, adoption)
     return [abandoned.text] if abandoned else []
 
 
