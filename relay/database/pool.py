@@ -265,8 +265,10 @@ class PooledDatabase(Database):
         self._connect_counted(database).deadline_s = min(self.timeout, database.timeout)
 
     def _connect_counted(self, database: Database) -> Connection:
+        """Return the connection. Count it in `connections` if this user has not had it yet, as after a reconnect."""
         conn = database.connection()
-        if self._connect_counts.get(database) != database.connections:
+        is_new_to_user = self._connect_counts.get(database) != database.connections
+        if is_new_to_user:
             self._connect_counts[database] = database.connections
             self.connections += 1
         return conn

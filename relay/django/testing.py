@@ -70,13 +70,13 @@ class OutboxAssertions:
                 job's other arguments are ignored. If you give both, the other arguments must equal their defaults.
         """
         kind = _kind(task)
-        call = (args if args is ANY else list(args), kwargs)
-        description = f"{kind!r} with args={call[0]!r} and kwargs={kwargs!r}"
+        expected_args = args if args is ANY else list(args)
+        description = f"{kind!r} with args={expected_args!r} and kwargs={kwargs!r}"
 
         def matches(message: Message) -> bool:
             if isinstance(task, JobFunction):
                 return _is_call(task, message, args, kwargs)
-            if call == _arguments(message):
+            if (expected_args, kwargs) == _arguments(message):  # `ANY` equals every value.
                 return True
             job = _job_of(message)
             return job is not None and _is_call(job, message, args, kwargs)

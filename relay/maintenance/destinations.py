@@ -63,7 +63,8 @@ class DestinationProbes(MaintenanceJob):
         if self._orphan_timer.fire() and self.database.run(statement("claims/destinations/register_orphans")):
             self._any_parked = True
         unparked = unpark_due_destinations(self.database, MAX_DESTINATIONS) if self._any_parked else 0
-        if (self._any_known or self._log_timers) and self._count_timer.fire():
+        had_waiting_messages = bool(self._log_timers)
+        if (self._any_known or had_waiting_messages) and self._count_timer.fire():
             self._log_waiting()
         return Result(unparked)
 

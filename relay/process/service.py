@@ -282,13 +282,12 @@ class Service:
         database.close()
         self._is_waiting_for_database = False
 
-    def _start_threads(self) -> None:
-        # Workers start later, when maintenance first runs `Supervisor.reconcile`.
-        log.info("relay started", code="relay_started", worker=self._context.relay_name)
-        for warning in self._context.settings.sources.warnings:
-            log.warning("configuration has a deprecated or doubtful key", code="config_deprecated", reason=warning)
+    def _log_start(self) -> None:
+        """Log that the relay has started, and warn of its configuration and environment."""
         context = self._context
-        supervisor = self._supervisor
+        log.info("relay started", code="relay_started", worker=context.relay_name)
+        for warning in context.settings.sources.warnings:
+            log.warning("configuration has a deprecated or doubtful key", code="config_deprecated", reason=warning)
         if not self._parent_link:
             for finding in examine_jobs(context.settings, with_project=False):
                 log.warning(
@@ -300,6 +299,12 @@ class Service:
             warn_of_small_container(context.settings, self._only, 1 + len(self._parent.children))
         if not (self._parent_link or self._drain or self._had_terminal):
             warn_of_parent_shell(os.getppid())
+
+    def _start_threads(self) -> None:
+        # Workers start later, when maintenance first runs `Supervisor.reconcile`.
+        self._log_start()
+        context = self._context
+        supervisor = self._supervisor
         # The heartbeat thread reports the running jobs, because it keeps running while a shutdown waits for them.
         jobs = RunningJobs(context.relay_name, self._schedulers)
         heartbeat = Heartbeat(
@@ -315,10 +320,12 @@ class Service:
         meter = LoadMeter(context, supervisor)
 
         def sink_registrations() -> dict[str, SinkRegistration]:
-            return {
-                name: entry._replace(load=meter.reports.get(name), drift=drift.report if position == 0 else None)
-                for position, (name, entry) in enumerate(supervisor.registrations().items())
-            }
+            entries: dict[str, SinkRegistration] = {}
+            for name, entry in supervisor.registrations().items():
+                # Drift concerns the whole relay, so only the first entry has it.
+                drift_report = None if entries else drift.report
+                entries[name] = entry._replace(load=meter.reports.get(name), drift=drift_report)
+            return entries
 
         registrar = Registrar(
             context,

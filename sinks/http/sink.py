@@ -83,9 +83,11 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         return None if self.config.options.endpoints else self.config.name
 
     def destination(self, message: Message) -> str:
+        """Return the name of the message's endpoint. A well-formed name is accepted even if it is not configured."""
         name = self.sole_destination or self.config.options.endpoint.render(message, self.config.name)
         if name not in self._targets and not ENDPOINT_NAME.fullmatch(name):
-            raise Unsendable(f"endpoint: {self.config.options.endpoint.refusal(name, f'a name of {ENDPOINT_NAMES}')}")
+            refusal = self.config.options.endpoint.refusal(name, f"a name of {ENDPOINT_NAMES}")
+            raise Unsendable(f"endpoint: {refusal}")
         return name
 
     def open(self) -> None:

@@ -162,7 +162,9 @@ class JobWriter:
                 self._prefix_cache[message.kind, queue, runs] = prefix
         arguments = _arguments(message)
         needs_job_data = self._active_job and "class" not in overrides and "wrapped" not in overrides
-        _check_readable(arguments, MAX_DEPTH - (3 if needs_job_data else 1), "arguments")
+        # The job's object encloses the arguments. With ActiveJob, so do `args` and the job data.
+        enclosing_levels = 3 if needs_job_data else 1
+        _check_readable(arguments, MAX_DEPTH - enclosing_levels, "arguments")
         if "class" in overrides and not _JOB_DATA_START.match(arguments):
             raise Unsendable(
                 '"class" in header "sidekiq": expected the job data of ActiveJob, an object, as the payload'

@@ -184,7 +184,8 @@ class StreamSource(Source):
         if self._ordered and not self._send("SET", self._turn_key, self._token, "NX", "PX", self._lease_ms):
             self._check_at = started_at + CHECK_INTERVAL_S / 4
             return None
-        self._lease = BrokerLease(started_at + BrokerLease.SHARE * self._lease_s, time.monotonic())
+        until = started_at + BrokerLease.SHARE * self._lease_s
+        self._lease = BrokerLease(until, keys_since=time.monotonic())
         self._reclaim_cursor = b"0-0"
         self._renew_at = started_at + self._lease_s / 3
         return self._lease

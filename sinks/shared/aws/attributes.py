@@ -79,11 +79,12 @@ def data_type(value: Any, *, arrays: bool) -> str:
     """Return the attribute type that suits a header's value. `arrays` says whether there is `String.Array`."""
     if is_number(value):
         number = Decimal(header_text(value))
-        # SQS refuses a `Number` with more than 38 digits, or outside 10^-128 to 10^126.
-        digits = "".join(map(str, number.as_tuple().digits)).strip("0")
-        if not digits:
+        all_digits = "".join(map(str, number.as_tuple().digits))
+        significant_digits = all_digits.strip("0")
+        if not significant_digits:  # Zero is valid with any exponent.
             return "Number"
-        is_within_limits = len(digits) <= 38 and -128 <= number.adjusted() < 126
+        # SQS refuses a `Number` with more than 38 digits, or outside 10^-128 to 10^126.
+        is_within_limits = len(significant_digits) <= 38 and -128 <= number.adjusted() < 126
         return "Number" if is_within_limits else "String"
     is_flat_array = isinstance(value, list) and not any(isinstance(item, list | dict) for item in value)
     return "String.Array" if arrays and is_flat_array else "String"

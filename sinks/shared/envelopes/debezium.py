@@ -124,9 +124,11 @@ def _quoted(text: str) -> str:
 
 
 def _as_jackson(match: re.Match[str]) -> str:
-    if match[1]:
-        return f"\\u00{match[1].upper()}"
-    if match[2]:
-        high, low = divmod(ord(match[2]) - 0x10000, 0x400)
+    """Write a control escape in upper case, and a character above U+FFFF as a surrogate pair. Keep other escapes."""
+    control_digits, wide_character = match.groups()
+    if control_digits:
+        return f"\\u00{control_digits.upper()}"
+    if wide_character:
+        high, low = divmod(ord(wide_character) - 0x10000, 0x400)
         return f"\\u{0xD800 + high:X}\\u{0xDC00 + low:X}"
     return match[0]

@@ -211,6 +211,7 @@ def _answer_payload(draft: BridgeDraft, name: str, text: str) -> None:
 
 
 def _answer_body(draft: BridgeDraft, body: Any) -> None:
+    """Set the body. The user has then said what consumers receive, so the other columns raise no more questions."""
     draft.answer("body", body)
     for setting in ("headers", "left_behind"):
         draft.guesses.pop(setting, None)
