@@ -112,7 +112,7 @@ class Difference:
     @property
     def shortened(self) -> list[tuple[SinkRow, SinkRow | None]]:
         """The old and new row of each sink whose history gets shorter, ends, or goes with the sink."""
-        return [(old, new) for old, new in self.sinks if old and _retention_s(old) > _retention_s(new)]
+        return [(old, new) for old, new in self.sinks if old and retention_s(old) > retention_s(new)]
 
     @property
     def replaced(self) -> list[RouteRow]:
@@ -133,7 +133,7 @@ class Difference:
         return bool(self.sinks or self.routes or self.schedules or self.adoptions)
 
 
-def _retention_s(sink: SinkRow | None) -> float:
+def retention_s(sink: SinkRow | None) -> float:
     """Return the seconds for which a sink keeps delivered messages; 0 without a history or a sink."""
     return sink.history if sink and sink.history else 0
 
@@ -279,7 +279,7 @@ def _with_history_kept(new_sinks: list[SinkRow], kept_sinks: list[SinkRow]) -> l
     sinks = {sink.name: sink for sink in new_sinks}
     for old in kept_sinks:
         new = sinks.get(old.name, old)
-        sinks[old.name] = new._replace(history=max(_retention_s(old), _retention_s(new)) or None)
+        sinks[old.name] = new._replace(history=max(retention_s(old), retention_s(new)) or None)
     return list(sinks.values())
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from pydantic import BaseModel, ValidationError
 
-from relay.admin.apply_plan import Difference, SinkRow, difference
+from relay.admin.apply_plan import Difference, SinkRow, difference, retention_s
 from relay.admin.ownership import NAME_CONFLICT_REMEDY, SEE_SERVICES, describe_owners
 from relay.admin.routes import RouteRow
 from relay.admin.schedules import ScheduleRow
@@ -202,7 +202,7 @@ def _differences(
             fields = {names.get(name, name) for name in row._fields if getattr(old, name) != getattr(new, name)}
             if isinstance(row, SinkRow) and may_omit:
                 fields &= settings.sources.at("sinks", row.name).keys()
-            has_longer_history = "history" in fields and (old.history or 0) > (new.history or 0)
+            has_longer_history = "history" in fields and retention_s(old) > retention_s(new)
             if has_longer_history and is_last:
                 fields.remove("history")  # `apply --keep-history` leaves the longer retention on purpose.
             fields.discard("shadow")
