@@ -224,13 +224,8 @@ def comparisons_in(source: str) -> list[str]:
 
 def is_one_expression(source: str) -> bool:
     """Return whether SQL text stays inside parentheses that are put around it. Its syntax is not checked further."""
-    depth = 0
     tokens = code_tokens(source)
-    for lexeme in tokens:
-        if lexeme == "(":
-            depth += 1
-        elif lexeme == ")":
-            depth -= 1
-        if depth < 0 or lexeme in (";", "'", '"'):
-            return False
-    return depth == 0 and bool(tokens)
+    if not tokens or any(lexeme in (";", "'", '"') for lexeme in tokens):
+        return False
+    depths = depths_after(tokens)
+    return min(depths) >= 0 and depths[-1] == 0
