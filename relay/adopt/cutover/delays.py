@@ -85,9 +85,9 @@ class Delays:
         return self._end(conn, MAX_ENDED_DELAYS, self._adoption.head_start if share else None)
 
     def _end(self, conn: psycopg.Connection[Any], limit: int, age_s: float | None) -> EndedDelays:
-        if not self._adoption.adapter.records_hidden_jobs:
+        table = self._adoption.adapter
+        if not isinstance(table, Table):
             return EndedDelays()
-        table = Table.of(self._adoption.adapter)
         params = {"adoption": self._adoption.name, "schema": table.table[0], "table": table.table[1]}
         rows = conn.execute(_sql("lock_notes"), {**params, "limit": limit + 1, "seconds": age_s}).fetchall()
         ready_notes = [(_Note(*note), is_for_table) for *note, is_for_table, is_ready in rows[:limit] if is_ready]

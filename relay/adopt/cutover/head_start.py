@@ -90,7 +90,7 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
 def may_inherit(adoption: AdoptionSettings) -> bool:
     """Return whether the adoption may keep a reserving trigger that an earlier release installed by default."""
     library = adoption.adapter
-    return bool(adoption.head_start) and library.records_hidden_jobs and library.options.allows_delay
+    return bool(adoption.head_start) and isinstance(library, Table) and library.options.allows_delay
 
 
 def _build_trigger(
@@ -212,12 +212,12 @@ def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
         table_privileges = ["select", "insert", *library.finishing()]
         return producers.roles_missing_privileges(conn, library, ["head_starts", "own_reserved_jobs"], table_privileges)
     basic_missing_grants = producers.roles_missing_privileges(conn, library, ["head_starts"], [])
-    if not library.records_hidden_jobs:
+    if not isinstance(library, Table):
         return basic_missing_grants
     note_missing_grants = producers.roles_missing_privileges(
         conn, library, ["head_starts", "own_delayed_jobs"], ["select", "update"]
     )
-    if not Table.of(library).is_delay_precise():
+    if not library.is_delay_precise():
         return note_missing_grants
     # With a time in microseconds, the trigger also works without notes. So report only the roles that lack the basic
     # privileges, but offer them the grants for notes too where that is safe.
