@@ -303,8 +303,8 @@ class Library:
         """Return the statement for each index that polling needs and the table lacks. A library brings its own."""
         return []
 
-    def has_polling_indexes(self) -> bool:
-        """Return whether the adapter has looked for the indexes that polling needs, and has found none missing."""
+    def prefers_index_scan(self) -> bool:
+        """Return whether a count of the backlog should make the planner use an index instead of sorting."""
         return False
 
     def for_new_rows(self) -> Self:

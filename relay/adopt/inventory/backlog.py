@@ -88,7 +88,7 @@ def count_backlog(
         begin_reading(conn, adoption.adapter)
         if not is_checked:
             table_checks.check(conn, adoption, thorough=False)
-        if adapter.has_polling_indexes():
+        if adapter.prefers_index_scan():
             conn.execute(statement("adopt/inventory/report/prefer_index"))
         query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adapter.due_sample())
         params = {"limit": MOST_COUNTED, "share": share, "left_out": list(left_out), "tracked": list(tracked)}

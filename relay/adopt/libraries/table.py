@@ -191,7 +191,7 @@ class Table(Library):
     def missing_polling_indexes(self) -> list[str]:
         return [index.sql for index in self.needed_indexes()]
 
-    def has_polling_indexes(self) -> bool:
+    def prefers_index_scan(self) -> bool:
         return not self.needed_indexes()
 
     def above_floor(self) -> Composable:
