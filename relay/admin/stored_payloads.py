@@ -190,15 +190,17 @@ class StoredPayloads:
             if message_sink == sink:
                 digests = selected_digests if is_selected else other_digests
                 digests[message_id].add(digest)
-        recognized_ids = {
+        ids_matched_by_hash = {
             payload.message_id for payload in objects if payload.sha256 in selected_digests[payload.message_id]
         }
         for payload in objects:
-            is_shared = other_digests[payload.message_id] or payload.message_id in recognized_ids
+            has_unselected_message = bool(other_digests[payload.message_id])
+            # If a hash has identified the selected message's object, any further object may be another message's.
+            may_have_other_owner = has_unselected_message or payload.message_id in ids_matched_by_hash
             verdict = None
             if payload.sha256 in other_digests[payload.message_id]:
                 verdict = False
-            elif payload.sha256 in selected_digests[payload.message_id] or not is_shared:
+            elif payload.sha256 in selected_digests[payload.message_id] or not may_have_other_owner:
                 verdict = True
             self._verdicts[self._url(sink, payload)] = verdict
 

@@ -439,6 +439,7 @@ class KafkaSource(Source):
             self._consumer.committed(
                 [TopicPartition(*partition) for partition in self._progress], self._coordinator_timeout_s
             )
+        # The commit's callback runs only during a poll, which may also return a message.
         self._buffer_messages(self._consumer.consume(1, 0))
 
     def _on_proof(self, until: float) -> None:

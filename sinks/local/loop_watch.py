@@ -55,9 +55,11 @@ class LoopWatch:
             return self.block
         task = asyncio.current_task(self._event_loop.loop)
         lost_s = now - WATCHER.previous_check
-        is_stalled = not self._has_heartbeat and task is self._task and self._checked_at == WATCHER.previous_check
+        are_checks_consecutive = self._checked_at == WATCHER.previous_check
+        is_stalled = not self._has_heartbeat and task is self._task and are_checks_consecutive
         # A call that keeps the GIL blocks the watcher too.
-        if not (is_stalled or lost_s > LOG_AFTER_S):
+        is_watcher_late = lost_s > LOG_AFTER_S
+        if not is_stalled and not is_watcher_late:
             self.block = None
         elif is_stalled and self.block is not None:
             self.block = self.block._replace(lost_s=lost_s)

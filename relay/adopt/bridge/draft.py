@@ -312,13 +312,16 @@ class BridgeDraft(Draft):
         candidates = dict.fromkeys([*before.keys.get("left_behind", ()), *before._used_columns()])
         names = [name for name in candidates if name not in used_names]
         _put(self.keys, "left_behind", names or "")
-        parts = {"kind", "body", "headers", "key", "queue", "message_id"} - self.given_parts
-        contents = [before.keys.get(name) for name in parts]
-        if self.guesses.pop("left_behind", None):
-            contents.append(before.keys.get("left_behind"))
+        # Do not ask about a column that the user has replaced by giving a part.
+        inferred_parts = {"kind", "body", "headers", "key", "queue", "message_id"} - self.given_parts
+        previous_settings = [before.keys.get(name) for name in inferred_parts]
+        # The new question replaces an unanswered one, so it must name that one's columns too.
+        open_question = self.guesses.pop("left_behind", None)
+        if open_question:
+            previous_settings.append(before.keys.get("left_behind"))
         lost_names = [
             column.name
-            for column in self.columns_in(contents)
+            for column in self.columns_in(previous_settings)
             if column.name in names and not words.BOOKKEEPING.search(words.plain(column.name))
         ]
         if lost_names:

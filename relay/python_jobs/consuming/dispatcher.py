@@ -283,13 +283,14 @@ class Dispatcher:
 
     def _end_takeover(self, takeover: Takeover) -> None:
         self._takeover = None
-        pause_s = START_WITHIN_S if takeover.has_failed else 0.0
+        pause_s = START_WITHIN_S if takeover.has_database_failed else 0.0
         self._take_over_at = time.monotonic() + pause_s
         takeover.lift_deadline()
         if takeover.claim is not None:
             self._link.take_over(takeover, takeover.claim)
             self._acknowledge([job for job in takeover.taken if job in self.jobs.taken], are_stored=True)
-        if not takeover.has_failed:
+        # Unless the database was at fault, the jobs that remain here were refused. The count of the others is not read.
+        if not takeover.has_database_failed:
             for job in takeover.calls:
                 job.refusals += 1
         self._handle_ended([job for job in takeover.ended if job not in takeover.taken])

@@ -46,7 +46,7 @@ class Takeover:
     """The `time.monotonic()` at which the jobs must stop if the commit is still unconfirmed. It is shortly before the
     claim's lease expires.
     """
-    has_failed: bool = False
+    has_database_failed: bool = False
     """True if the takeover has failed through a fault of the database, and not because a job was refused."""
     ended: list[FetchedJob] = field(default_factory=list)
     """The jobs that ended while the request was under way."""
@@ -94,7 +94,7 @@ class Takeovers:
             if not extend_claims(self._database, [takeover.claim.token], self._settings.lease):
                 takeover.claim = None
                 takeover.taken = ()
-                takeover.has_failed = True
+                takeover.has_database_failed = True
             return
         try:
             with suppress(_Unclaimable), self._database.transaction() as conn:
@@ -106,7 +106,7 @@ class Takeovers:
         except (RelayError, ValueError, RecursionError) as error:
             if takeover.claim is not None:  # Only the commit has failed.
                 raise
-            takeover.has_failed = not is_refused(error)
+            takeover.has_database_failed = not is_refused(error)
 
     def _store(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> list[FetchedJob]:
         """Store jobs, and return those that the outbox did not have yet."""

@@ -135,15 +135,17 @@ class Search:
 
     def causes(self, sink: SinkModel) -> Iterator[tuple[SampleRow, str]]:
         """Yield each row without a record, and the cause that the evidence supports."""
+        # A higher rank means an older row.
         age_ranks = {id(row): rank for rank, (row, _) in enumerate(self._samples)}
-        pairs_by_age = sorted(self.pairs, key=lambda pair: age_ranks[id(pair.row)])
-        oldest_by_partition = {
-            (pair.their_record.topic, pair.their_record.partition): age_ranks[id(pair.row)] for pair in pairs_by_age
-        }
+        oldest_by_partition: dict[tuple[str, int], int] = {}
+        newest_by_key: dict[tuple[str, bytes | None], int] = {}
+        for pair in self.pairs:
+            rank = age_ranks[id(pair.row)]
+            their_partition = (pair.their_record.topic, pair.their_record.partition)
+            their_key = (pair.their_record.topic, pair.their_record.key)
+            oldest_by_partition[their_partition] = max(rank, oldest_by_partition.get(their_partition, rank))
+            newest_by_key[their_key] = min(rank, newest_by_key.get(their_key, rank))
         oldest_rank = max((age_ranks[id(pair.row)] for pair in self.pairs if pair.row.is_recent), default=-1)
-        newest_by_key = {
-            (pair.their_record.topic, pair.their_record.key): age_ranks[id(pair.row)] for pair in reversed(pairs_by_age)
-        }
         last_position = max((pair.row.position for pair in self.pairs if pair.row.position), default=None)
         paired_kinds = {pair.row.message.kind for pair in self.pairs}
         for row, record in self.missing():
@@ -170,6 +172,9 @@ class Search:
             has_key = latest_us is not None
             has_later_record = latest_us is not None and 0 < created_us < latest_us
             may_be_sent = not row.is_waiting or has_later_record
+            newest_rank = newest_by_key.get((topic, record.key))
+            has_newer_pair = newest_rank is not None and newest_rank < rank
+            may_be_compacted = has_key and (newest_rank is None or has_newer_pair)
             if not self.pairs and has_key and may_be_sent:
                 yield row, "other_values"
             elif row.is_waiting and _is_after(row.position, last_position):
@@ -179,8 +184,9 @@ class Search:
             elif self.pairs and "expired" in gaps:
                 may_have_expired = created_us or row.is_recent or row.is_waiting or row.message.kind in paired_kinds
                 yield row, "expired" if may_have_expired else "undated"
-            elif has_key and newest_by_key.get((topic, record.key), -1) < rank and sink.is_compacted(topic):
-                is_replaced = (topic, record.key) in newest_by_key or not row.is_recent
+            elif may_be_compacted and sink.is_compacted(topic):
+                # Compaction keeps only the newest record of a key.
+                is_replaced = has_newer_pair or not row.is_recent
                 yield row, "expired" if is_replaced else "absent"
             else:
                 yield row, "absent"
