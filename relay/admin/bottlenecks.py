@@ -126,7 +126,8 @@ def judge(loads: Sequence[Load], top_key: TopKey | None, limit: LimitState | Non
     is_hot = top_key is not None and top_key.messages >= max(hot_share * top_key.sampled, MIN_HOT_MESSAGES)
     hot_key = top_key if is_busy and is_hot else None
     # A busy process inflates every time that it measures, and a hot key keeps its worker busy with any database.
-    slow_s = VERY_SLOW_S if hot_key or cpu >= BUSY_CPU or total.cpu_s >= STARVED_CPU * working_s else SLOW_S
+    is_short_of_cpu = cpu >= BUSY_CPU or total.cpu_s >= STARVED_CPU * working_s
+    slow_s = VERY_SLOW_S if hot_key or is_short_of_cpu else SLOW_S
     if is_database_bound and total.database_s >= total.queries * slow_s + total.messages * MESSAGE_S:
         remedy = "Check the database's load, locks and commit latency. If it is only distant, raise the sink's workers"
         return Bottleneck(cause="slow_database", evidence=times, remedy=remedy)

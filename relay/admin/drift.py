@@ -84,9 +84,9 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
         conflict = (None, describe_owners(changes.transfers))
         return Drift(differences=[conflict], remedy=NAME_CONFLICT_REMEDY, applied_at=applied_at)
 
-    lacks_sinks = any(new is None for _, new in changes.sinks)
-    lacks_routes = bool(changes.routes) and not settings.routes
-    is_partial = not is_last and (lacks_sinks or lacks_routes or not is_valid)
+    file_lacks_sinks = any(new is None for _, new in changes.sinks)
+    file_lacks_routes = bool(changes.routes) and not settings.routes
+    is_partial = not is_last and (file_lacks_sinks or file_lacks_routes or not is_valid)
     # If another relay runs the applied configuration, then this configuration is only older or partial.
     is_deployed = any(
         report.is_applied and report.service == settings.service
@@ -102,14 +102,14 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
         ((is_rollout,),) = database.query(statement("admin/drift/started_before_apply"), params)
     # Two services without names remove each other's sinks, which looks like a rollout that never ends.
     missing_sinks = [new.name for old, new in changes.sinks if new and not old]
-    misses_sinks = bool(missing_sinks) and not settings.service
+    may_have_lost_sinks = bool(missing_sinks) and not settings.service
     is_long_replaced = bool(replacements) and replacements[0][0] >= ROLLOUT_S
-    is_overdue = misses_sinks and is_long_replaced and not _were_just_removed(database, missing_sinks)
+    is_overdue = may_have_lost_sinks and is_long_replaced and not _were_just_removed(database, missing_sinks)
     is_superseded = bool(replacements) and is_deployed
     if (is_rollout or is_superseded) and not is_overdue:
         return Drift()
     differences = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
-    if is_overdue or (misses_sinks and lacks_sinks):
+    if is_overdue or (may_have_lost_sinks and file_lacks_sinks):
         remedy = NAME_SERVICE
     else:
         remedy = _remedy(settings, is_replaced=bool(replacements), is_partial=is_partial)

@@ -78,7 +78,7 @@ class Celery(celery.Celery):
         connection = options.get("connection")
         # Use `_tasks`, because reading `self.tasks` would finalize the application.
         fields = self.outbox_options(options.get("task_type") or self._tasks.get(name), outbox)
-        if fields is not None and not connection and not (producer and self._is_another_broker(producer.connection)):
+        if fields is not None and not self._bypasses_outbox(connection, producer):
             task_id = options["task_id"] = str(options.get("task_id") or uuid())
             is_continuation = self._continues_running_task(task_id, options)
             if is_continuation:
@@ -227,6 +227,12 @@ class Celery(celery.Celery):
         if self.conf.task_always_eager:
             return False
         return self._has_written or any(map(self._is_in_outbox, [None, *self._tasks.values()]))
+
+    def _bypasses_outbox(self, connection: Any, producer: Any) -> bool:
+        """Return whether the caller has passed its own connection, or a producer for another broker."""
+        if connection:
+            return True
+        return bool(producer) and self._is_another_broker(producer.connection)
 
     def _is_another_broker(self, connection: Any) -> bool:
         """Return whether the caller's connection is to another broker. Groups and beat pass the app's own broker."""

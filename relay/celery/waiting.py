@@ -247,8 +247,8 @@ class ConnectionTasks(Tasks):
         conn = self.conn
         if not conn.in_transaction() or getattr(conn.connection.dbapi_connection, "autocommit", None) is True:
             return False
-        follows_commit = self.committed and self._only_reads and not self._savepoints
-        return not follows_commit or _has_written(conn)
+        may_follow_commit = self.committed and self._only_reads and not self._savepoints
+        return not may_follow_commit or _has_written(conn)
 
     def add(self, sends: Sequence[Send]) -> None:
         if self.conn.dialect.is_async:

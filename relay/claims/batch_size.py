@@ -58,11 +58,8 @@ class BatchSizer:
         lowered the limit, each successful claim doubles it, and an empty claim removes that restriction.
         """
         if self._limit_after_failure is not None:
-            self._limit_after_failure = (
-                2 * self._limit_after_failure
-                if messages and 2 * self._limit_after_failure < self._max_messages
-                else None
-            )
+            doubled_limit = 2 * self._limit_after_failure
+            self._limit_after_failure = doubled_limit if messages and doubled_limit < self._max_messages else None
         if messages:
             is_limited_by_bytes = size * 2 > self._max_bytes
             self._limit_by_bytes = min(self._max_messages, 2 * messages) if is_limited_by_bytes else self._max_messages

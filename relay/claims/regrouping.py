@@ -66,7 +66,6 @@ def _describe_move(claim: Claim, is_moved: Sequence[bool]) -> dict[str, Any]:
 def remove(claim: Claim, ids: Collection[int]) -> None:
     """Take these messages and the `waiting` rows out of a claim, in memory."""
     is_kept = [row.id not in ids for row in claim.rows]
-    # Both lists are built before either is stored, so that `rows` and `messages` always match.
     rows = list(compress(claim.rows, is_kept))
     messages = list(compress(claim.messages, is_kept))
     claim.rows = rows

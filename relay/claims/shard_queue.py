@@ -168,9 +168,8 @@ class ShardQueue(Queue):
             "claims/claims/claim_shards", snapshot, settle | params | _sharing_params(shared_claims)
         )
         has_left_shards = self._shards_per_claim < self._settings.shards and bool(running_claims and result.rows)
-        full_shards = sum(
-            count >= result.info["each"] for count in Counter([row.shard for row in result.rows]).values()
-        )
+        rows_by_shard = Counter([row.shard for row in result.rows])
+        full_shards = sum(count >= result.info["each"] for count in rows_by_shard.values())
         if not full_shards:
             self._shards_per_claim = self._settings.shards
         else:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
-from itertools import takewhile
 from typing import Any
 
 import psycopg
@@ -31,13 +30,13 @@ def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settl
     followers = [StuckKey(row, counted=False) for row in settlement.waiting]
     entries = [key for key in settlement.stuck_keys if not key.blocked] + followers
     if entries:
-        keep_tokens = [None if entry.reason is None else settlement.unknown for entry in entries]
+        keep_token_flags = [None if entry.reason is None else settlement.unknown for entry in entries]
         message_params = {
             "sink": sink,
             "shards": [entry.row.shard for entry in entries],
             **failure_params(entries),
             "counts": [int(entry.counted) for entry in entries],
-            "keep_token": keep_tokens,
+            "keep_token": keep_token_flags,
         }
         conn.execute(statement("claims/settle/wait_messages"), message_params)
     first_by_key: dict[str | None, StuckKey] = {}
@@ -97,7 +96,13 @@ def unpark(
     if busy_keys:
         conn.execute(statement("claims/settle/postpone_keys"), _columns(busy_keys))
     free_keys = {key: ctids for key, ctids in ctids_by_key.items() if ctids[:1] != [None]}
-    ctids = Ctids(ctid for key_ctids in free_keys.values() for ctid in takewhile(bool, key_ctids) if ctid)
+    locked_ctids = []
+    for key_ctids in free_keys.values():
+        for ctid in key_ctids:
+            if not ctid:  # Another transaction has locked this message.
+                break
+            locked_ctids.append(ctid)
+    ctids = Ctids(locked_ctids)
     conn.execute(
         statement("claims/settle/unpark_waiting"), _columns(free_keys) | {"ctids": ctids, "destination": destination}
     )

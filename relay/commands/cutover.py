@@ -281,7 +281,9 @@ def _cutovers(options: Globals) -> dict[str, bool]:
         is_finished = started(database)
     adoptions = settings.sources.at("adopt") or ()
     planned = settings.sources.at("cutover") or ()
-    names = {*planned, *(name for name in is_finished if name in adoptions or not is_finished[name])}
+    unfinished = [name for name, finished in is_finished.items() if not finished]
+    adopted = [name for name in is_finished if name in adoptions]
+    names = {*planned, *unfinished, *adopted}
     return {name: name in is_finished for name in sorted(names)}
 
 

@@ -50,10 +50,13 @@ def batches(descriptor: int) -> Iterator[list[Line]]:
     deadline = 0.0
     try:
         while not splitter.ended:
-            if batch and not select.select([descriptor], [], [], max(deadline - time.monotonic(), 0))[0]:
-                yield batch
-                batch = []
-                characters = 0
+            if batch:
+                wait_s = max(deadline - time.monotonic(), 0)
+                readable, _, _ = select.select([descriptor], [], [], wait_s)
+                if not readable:
+                    yield batch
+                    batch = []
+                    characters = 0
             for line in splitter.feed(os.read(descriptor, _CHUNK_BYTES)):
                 if not batch:
                     deadline = time.monotonic() + BATCH_WAIT_S

@@ -428,8 +428,8 @@ def _check_named(
             "too late (delivered "
             "or dead), never written, or left out by the filters"
         )
-    names_messages = bool(filters.ids or filters.message_ids or filters.dedupe_key)
-    if not dry_run and names_messages and results["changed"] < results.total():
+    has_named_messages = bool(filters.ids or filters.message_ids or filters.dedupe_key)
+    if not dry_run and has_named_messages and results["changed"] < results.total():
         raise RelayError(f"not all of the named messages were {past_verb}")
 
 

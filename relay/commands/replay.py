@@ -123,7 +123,7 @@ def _replay(
     )
     if warning:
         print_notice(f"Warning: {warning}")
-    description = _description(replay_run, message_count, names_target=bool(params["to_sink"]))
+    description = _description(replay_run, message_count, shows_target=bool(params["to_sink"]))
     if not dry_run and (replay_run.id or message_count or replay_run.seeds):
         if replay_run.id:
             print_notice(f"continuing replay {replay_run.id} after {counted(replay_run.messages, 'message')}")
@@ -153,9 +153,9 @@ def _replay(
     return document, _result_text(replay_run, routes)
 
 
-def _description(replay_run: Replay, message_count: int, *, names_target: bool) -> str:
+def _description(replay_run: Replay, message_count: int, *, shows_target: bool) -> str:
     text = f'{counted(message_count, "message")} of sink "{replay_run.source}"'
-    if names_target:
+    if shows_target:
         text += f' into sink "{replay_run.target}"'
     if replay_run.seeds:
         text += ", and then give it the live messages too"

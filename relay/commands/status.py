@@ -392,9 +392,9 @@ def _narrow_table(sinks: Sequence[SinkStatus], *, summed: bool = False) -> tuple
         row |= {"SINK": sink.name, "SCHEDULED": f"{sink.scheduled:,}"}
     waiting = ("SCHEDULED",) if summed else WAITING_COLUMNS
     titles = ["SINK", "DUE", *waiting, "CLAIMED", "DEAD", "OLDEST DUE", "PAUSED", "CIRCUIT"]
-    visible_titles = [
-        title for title in titles if title not in OPTIONAL_COLUMNS or any(row[title] not in "0-" for row in rows)
-    ]
+    optional_titles = [title for title in titles if title in OPTIONAL_COLUMNS]
+    hidden_titles = [title for title in optional_titles if all(row[title] in ("", "0", "-") for row in rows)]
+    visible_titles = [title for title in titles if title not in hidden_titles]
     return visible_titles, [[row[title] for title in visible_titles] for row in rows]
 
 

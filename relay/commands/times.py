@@ -40,11 +40,11 @@ def parse_time(text: str, *, future: bool) -> timedelta | datetime:
         return datetime.combine(datetime.now(UTC).date() + timedelta(days=DAY_NAMES[text.lower()]), time(), UTC)
     if _TIME_OF_DAY.fullmatch(text):
         raise ValueError("a time of day with its zone, such as 14:30Z, or a duration with units, such as 14h30m")
-    wrong_direction = _PAST if future else _FUTURE
-    if wrong_direction.fullmatch(text):
+    opposite_pattern = _PAST if future else _FUTURE
+    if opposite_pattern.fullmatch(text):
         raise ValueError("a time in the future, such as 2h" if future else "a time in the past, such as 2h")
-    direction = _FUTURE if future else _PAST
-    relative = direction.fullmatch(text)
+    relative_pattern = _FUTURE if future else _PAST
+    relative = relative_pattern.fullmatch(text)
     duration = (relative[1] or relative[2]) if relative else text
     try:
         return timedelta(seconds=parse_duration(duration))

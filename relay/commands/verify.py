@@ -54,7 +54,8 @@ def verify(
     from relay.adopt.libraries import table_checks
 
     with adoption_of(options, name) as (database, adoption, sink):
-        since_time, until_time = resolve_time(database, since), resolve_time(database, until)
+        since_time = resolve_time(database, since)
+        until_time = resolve_time(database, until)
         settings = sink_settings(options, sink)
         refusals = table_checks.refusals(database, adoption, reading_jobs=False)
         order_caveat = adoption.adapter.order_caveat if settings.ordered else None

@@ -144,8 +144,8 @@ def _from_systemd(event: re.Match[str]) -> str:
     _check_year(field("year", "*"))
     days = field("days", "*")
     day = field("day", "-*")
-    is_last_weekday = days != "*" and day == "~7/1"
-    if day.startswith("~") and day != "~1" and not is_last_weekday:
+    is_last_occurrence = days != "*" and day == "~7/1"
+    if day.startswith("~") and day != "~1" and not is_last_occurrence:
         raise ValueError('a day that is counted from the start of the month, or L for its last day, as in "0 0 L * *"')
     day = "l" if day == "~1" else day.removeprefix("-")
     if days != "*" and day != "*":
@@ -154,7 +154,7 @@ def _from_systemd(event: re.Match[str]) -> str:
         weeks = {"1-7": "#1", "8-14": "#2", "15-21": "#3", "22-28": "#4", "~7/1": "l"}
         if day not in weeks or days.upper() not in DAYS:
             raise ValueError('either days of the week or days of the month, or a form such as "0 9 * * MON#1"')
-        weekday = DAYS.index(days.upper()) if is_last_weekday else days
+        weekday = DAYS.index(days.upper()) if is_last_occurrence else days
         days = f"{weekday}{weeks[day]}"
         day = "*"
     return _join_fields(field("second", "0"), field("minute", "0"), field("hour", "0"), day, field("month", "*"), days)
@@ -200,7 +200,8 @@ def _translate_weekdays(term: str) -> str:
         last = first
     if first < last and not span[3]:
         return f"{DAYS[first]}-{DAYS[last]}"
-    day_numbers = range(first, first + (last - first) % 7 + 1, int(span[3] or 1))
+    day_count = (last - first) % 7 + 1  # The range may wrap around the end of the week.
+    day_numbers = range(first, first + day_count, int(span[3] or 1))
     return ",".join(DAYS[day_number % 7] for day_number in day_numbers)
 
 

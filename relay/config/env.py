@@ -59,7 +59,8 @@ def apply_environment(
             problems.append(f"environment {name[:100]}…: {TooDeep()}")
             continue
         path = _key_path(tree, name)
-        keys = valid_keys[str(path[0])] if path[1:] and path[0] in _FLAT_SECTIONS else ()
+        is_in_flat_section = len(path) > 1 and path[0] in _FLAT_SECTIONS
+        keys = valid_keys[str(path[0])] if is_in_flat_section else ()
         is_unknown = not path or (keys and path[1] not in keys)
         if is_unknown and (name in referenced_names or not _is_near_miss(name, _known_names(tree, valid_keys))):
             if keys and name not in referenced_names:

@@ -135,14 +135,16 @@ def variable_text(env: Mapping[str, str], name: str) -> str:
 
 def is_address_part(reference: str, value: str) -> bool:
     """Return whether `reference` supplies the whole host, port or database in the string `value`."""
-    return bool(_ADDRESS_PART.search(_REFERENCE.sub(lambda match: _MARKER if match[1] == reference else "x", value)))
+    marked_value = _REFERENCE.sub(lambda match: _MARKER if match[1] == reference else "x", value)
+    return bool(_ADDRESS_PART.search(marked_value))
 
 
 def is_verbatim(path: KeyPath) -> bool:
     """Return whether the setting is a password or SQL, in which quotes may be a part of the value."""
-    return (
-        "secret_headers" in path[:-1] or "stay_if" in path[:-1] or any(_VERBATIM.search(str(key)) for key in path[-1:])
-    )
+    if not path:
+        return False
+    *tables, key = path
+    return "secret_headers" in tables or "stay_if" in tables or bool(_VERBATIM.search(str(key)))
 
 
 def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPath = (), *, escape: bool = True) -> Any:

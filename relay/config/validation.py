@@ -216,7 +216,8 @@ def _build_from_valid_keys(model: type[M], table: Mapping[str, Any], errors: lis
     # dependent keys fall back to their defaults.
     instance = None
     accepted_values = {key: value for key, value in valid_values.items() if key in fields and fields[key].is_required()}
-    for addition in ({}, *({key: valid_values[key]} for key in fields if key in valid_values)):
+    additions = [{key: valid_values[key]} for key in fields if key in valid_values]
+    for addition in [{}, *additions]:  # The first try has only the required keys.
         with suppress(ValidationError):
             instance = model.model_validate(accepted_values | addition)
             accepted_values |= addition

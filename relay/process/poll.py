@@ -6,7 +6,6 @@ The poll is only an optimization for idle relays. If it fails or is slow, each j
 from __future__ import annotations
 
 import json
-import math
 import time
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
@@ -77,7 +76,7 @@ class Poll(MaintenanceJob):
         busy_jobs, ready_sinks, covered_sinks, sinks, next_due_s, destinations, due_from, *columns = row
         last_id, _, claims, running_xids, _, now = columns
         has_new_ids = last_id != self._last_id
-        is_due_soon = (next_due_s or math.inf) < 1
+        is_due_soon = bool(next_due_s) and next_due_s < 1
         has_work = bool(has_new_ids or ready_sinks or claims or busy_jobs or is_due_soon)
         self._floors.follow(last_id, now, has_work=has_work)
         if last_id < self._last_id:

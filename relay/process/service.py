@@ -301,7 +301,7 @@ class Service:
             warn_of_parent_shell(os.getppid())
 
     def _start_threads(self) -> None:
-        # Workers start later, when maintenance first runs `Supervisor.reconcile`.
+        """Start the process's threads. Workers start later, when maintenance first runs `Supervisor.reconcile`."""
         self._log_start()
         context = self._context
         supervisor = self._supervisor

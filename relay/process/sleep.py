@@ -69,7 +69,7 @@ class Sleep:
 
     def take_over(self) -> None:
         """Stop standing by. The worker polls for a moment, because writers may not yet know that they should notify."""
-        now = time.monotonic()  # Read the clock first, so that the worker's thread sees both changes at once.
+        now = time.monotonic()  # No call may separate the two changes, which the worker's thread reads.
         self.watch = WatchMode.LISTENS
         self._unnotified_work_at = now
         self.wake(notified=False)

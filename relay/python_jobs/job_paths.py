@@ -47,9 +47,13 @@ class JobPaths:
         for section in ("sinks", "routes"):
             sources.resolve((section,), needed=False)
         sinks = sources.at("sinks")
+        if not isinstance(sinks, dict):
+            sinks = {}
         routes = sources.at("routes")
+        if not isinstance(routes, list):
+            routes = []
         self.tables: dict[str, dict[str, Any]] = {
-            name: table for name, table in (sinks if isinstance(sinks, dict) else {}).items() if isinstance(table, dict)
+            name: table for name, table in sinks.items() if isinstance(table, dict)
         }
         """The keys of all sinks, as they are written."""
         self.local: dict[str, Local] = {}
@@ -59,9 +63,7 @@ class JobPaths:
                 options = build(sources, LocalOptions, ("sinks", name), besides=SinkKeys.model_fields)
                 if keys and options:
                     self.local[name] = Local(keys, options)
-        route_indexes = [
-            index for index, table in enumerate(routes if isinstance(routes, list) else ()) if isinstance(table, dict)
-        ]
+        route_indexes = [index for index, table in enumerate(routes) if isinstance(table, dict)]
         self.routes = [route for index in route_indexes if (route := build(sources, Route, ("routes", index)))]
 
     def type_of(self, sink: str) -> str:

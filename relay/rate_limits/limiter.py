@@ -122,7 +122,8 @@ class Limiter:
         if capacity:
             return Allowance(min(max_messages, capacity))
         # Wait until just after the next poll. The jitter keeps workers from claiming the same capacity at once.
-        wait = -(poll_age_s or 0.0) % READ_EVERY_S + random.uniform(0.02, 0.2)
+        until_next_poll_s = -(poll_age_s or 0.0) % READ_EVERY_S  # The rest of the current interval.
+        wait = until_next_poll_s + random.uniform(0.02, 0.2)
         return Allowance(0, "window", state.window_reason, wait)
 
     def _rate_allowance(self, state: LimitState, max_messages: int, rate: float) -> Allowance:

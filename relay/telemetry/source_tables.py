@@ -287,7 +287,9 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
         reports, key=lambda report: (bool(report.get("waits")), "backlog" not in report, report["count_age_seconds"])
     )
     best_report.setdefault("is_capped", best_report.get("backlog", 0) >= LARGE_BACKLOG)
-    counts = {field: best_report[field] for field in _COUNT_FIELDS if field in best_report and best_report.get("share")}
+    counts = {}
+    if best_report.get("share"):
+        counts = {field: best_report[field] for field in _COUNT_FIELDS if field in best_report}
     if "backlog" not in counts:
         counts["count_age_seconds"] = None
     elif relays := [Polling(**report["polling"]) for report in reports if report.get("polling")]:

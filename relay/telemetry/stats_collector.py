@@ -198,7 +198,7 @@ class StatsCollector:
         ((stored_at,),) = self._database.query(
             statement("telemetry/stats/store"), {"worker": self._worker, "exported": self._exported, **params}
         )
-        # One statement, because `current` reads both in another thread.
+        # No call may separate these two changes, which `current` reads in another thread.
         self._latest_stats, self._collected_at = StoredStats(stored_at, 0.0, self._worker, snapshot), time.monotonic()
         return snapshot
 
@@ -336,13 +336,13 @@ class SnapshotBuilder:
         open_since = {sink.name: sink.circuit_since for sink in self._previous.snapshot.sinks} if self._previous else {}
         rows = self._database.query(statement("telemetry/stats/sinks"), dict(self._floors))
         for name, paused, paused_seconds, circuit, relays, working_relays, claimed, destinations, now in rows:
-            since = open_since.get(name) or now
+            opened_at = open_since.get(name) or now
             self._sinks[name] = SinkStats(
                 name=name,
                 paused=None if paused is None else paused[:MAX_TEXT_LENGTH],
                 paused_seconds=paused_seconds,
                 circuit=None if circuit is None else circuit[:MAX_TEXT_LENGTH],
-                circuit_since=None if circuit is None else since,
+                circuit_since=None if circuit is None else opened_at,
                 relays=relays,
                 working_relays=working_relays,
                 claimed=claimed,
@@ -497,15 +497,15 @@ class SnapshotBuilder:
     def _server(self) -> ServerStats:
         previous_stats = self._previous.snapshot.server if self._previous else None
         refused_at = previous_stats.wal_refused_at if previous_stats else None
-        should_read_wal = (
-            previous_stats is None or refused_at is None or not 0 <= previous_stats.at - refused_at < WAL_RETRY_S
-        )
-        wal = self._read_part("wal", self._wal_position) if should_read_wal else None
+        was_just_refused = False
+        if previous_stats is not None and refused_at is not None:
+            was_just_refused = 0 <= previous_stats.at - refused_at < WAL_RETRY_S
+        wal = None if was_just_refused else self._read_part("wal", self._wal_position)
         server = ServerStats.model_validate_json(
             self._database.query(statement("telemetry/stats/server"), {"wal": wal})[0][0]
         )
         if wal is None:
-            server.wal_refused_at = server.at if should_read_wal else refused_at
+            server.wal_refused_at = refused_at if was_just_refused else server.at
         horizon = read_horizon(self._database)
         server.sees_all = horizon.sees_all
         server.oldest_snapshot_xids = max((holder.xid_age for holder in horizon.holders), default=0)

@@ -53,10 +53,11 @@ class Stopwatch:
             for holder in holders
             if holder.kind == "session" and holder.began
         }
-        self._since = {
-            key: self._since.get(key, now) if holder.writes or holder.xid not in open_ids else now
-            for key, holder in sessions.items()
-        }
+        since: dict[tuple[object, ...], float] = {}
+        for key, holder in sessions.items():
+            is_pinned_by_other = not holder.writes and holder.xid in open_ids
+            since[key] = now if is_pinned_by_other else self._since.get(key, now)
+        self._since = since
         return [
             (holder, max(_held_seconds_from_timestamps(holder), now - self._since[key]))
             for key, holder in sessions.items()

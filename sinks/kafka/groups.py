@@ -76,7 +76,9 @@ class GroupReader:
         futures = self._admin.describe_consumer_groups(names, request_timeout=self._timeout) if names else {}
         for name, future in futures.items():
             # Kafka refuses to describe a group that reads a topic which this user must not see.
-            members = [] if future.exception() and not group_names else future.result().members
+            # That is an error only if the group was named, in which case `result` raises it.
+            ignores_error = future.exception() is not None and not group_names
+            members = [] if ignores_error else future.result().members
             assigned = {
                 (partition.topic, partition.partition)
                 for member in members

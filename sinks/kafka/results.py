@@ -183,12 +183,13 @@ def _skip_reason(
     if not (last_check["committed"] and commit):
         is_same_start = last_check["held"] and is_assigned and old_members == members
         return "" if is_same_start else _NO_START
-    # Kafka allows a reset only while a group has no members. Some clients never send an epoch.
+    # Kafka allows a reset only while a group has no members.
     remaining_members = {*old_members} & {*members}
     if remaining_members or commit.has_epoch:
         return ""
-    was_empty = not (old_members or members)
-    return _RESET if last_check["epoch"] or was_empty else ""
+    # Some clients never send an epoch, so a missing one shows a reset only if the last commit had one.
+    stayed_empty = not (old_members or members)
+    return _RESET if last_check["epoch"] or stayed_empty else ""
 
 
 def _topic_pattern(literals: Sequence[str]) -> str:

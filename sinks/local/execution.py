@@ -77,8 +77,8 @@ class Execution(Running):
                     self._thread, Execution.run.__code__, self._next_interrupt, self.packages
                 )
                 interrupter.advance()
-                wakes_at_once = existing_interrupter is None and not interrupter.may_have_committed
-                if wakes_at_once or not (interrupter.is_postponed or self._may_finish()):
+                is_first_stop_before_commit = existing_interrupter is None and not interrupter.may_have_committed
+                if is_first_stop_before_commit or not (interrupter.is_postponed or self._may_finish()):
                     self._wake()
         for helper in list(self.programs.threads.values()):
             if not helper.is_cleanup:

@@ -99,9 +99,11 @@ class Programs:
         # Skip programs that already got this signal, because their new children are part of their cleanup.
         pids = [pid for pid in self._running_pids() if signum == signal.SIGKILL or (pid, signum) not in self._signalled]
         for pid in pids:
-            for child in (child_pid for task in _tasks(pid) for child_pid in _children(task) if child_pid not in pids):
-                self.add(child)
-                pids.append(child)
+            for task in _tasks(pid):
+                for child in _children(task):
+                    if child not in pids:
+                        self.add(child)
+                        pids.append(child)  # The outer loop reaches it too.
         self._signalled = {*self._signalled, *((pid, signum) for pid in pids)}
         for pid in pids:
             with suppress(ProcessLookupError, PermissionError):

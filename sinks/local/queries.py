@@ -208,7 +208,9 @@ def _cancel_through_libpq(connection: Any) -> None:
     libpq = ctypes.CDLL(sys.modules["psycopg2._psycopg"].__file__)
     pointer = ctypes.c_void_p
     error_buffer = ctypes.create_string_buffer(256)
-    request = pointer(ctypes.PYFUNCTYPE(pointer, pointer)(("PQgetCancel", libpq))(connection.pgconn_ptr))
+    prototype = ctypes.PYFUNCTYPE(pointer, pointer)
+    get_cancel = prototype(("PQgetCancel", libpq))
+    request = pointer(get_cancel(connection.pgconn_ptr))
     try:
         if not libpq.PQcancel(request, error_buffer, len(error_buffer)):
             raise ConnectionError

@@ -126,9 +126,9 @@ def _frames(error: BaseException) -> list[_Frame]:
         _Frame(frame.f_code.co_filename, line or 0, frame.f_code.co_name, _package(frame))
         for frame, line in walk_tb(error.__traceback__)
     ]
-    frames = [
-        frame for frame in frames or vars(error).get(_STACK_ATTRIBUTE, ()) if not frame.file.startswith(_INTERNAL_PATHS)
-    ]
+    if not frames:
+        frames = vars(error).get(_STACK_ATTRIBUTE, [])
+    frames = [frame for frame in frames if not frame.file.startswith(_INTERNAL_PATHS)]
     first_index = next((index for index, frame in enumerate(frames) if frame.may_be_the_application), 0)
     return frames[first_index:]
 
@@ -148,10 +148,13 @@ def _format_frames(frames: list[_Frame], max_frames: int) -> str:
     """Format at most `max_frames` frames, preferring the first, the last and the application's frames."""
     app_frames = set(_application_frames(frames)) if len(frames) > max_frames else ()
     last = len(frames) - 1
-    ranked_indexes = sorted(
-        range(len(frames)),
-        key=lambda index: (index < last and frames[index] not in app_frames, min(index, last - index)),
-    )
+
+    def rank(index: int) -> tuple[bool, int]:
+        is_preferred = index == last or frames[index] in app_frames
+        distance_from_ends = min(index, last - index)
+        return not is_preferred, distance_from_ends
+
+    ranked_indexes = sorted(range(len(frames)), key=rank)
     lines = []
     next_index = 0
     for index in sorted(ranked_indexes[:max_frames]):

@@ -96,7 +96,7 @@ if sys.version_info >= (3, 12):
             is_changed = is_blocked != self.is_blocked or not self.codes.keys() <= self._known_code_ids
             self._known_code_ids = set(self.codes)
             self._position = position
-            # The watched thread uses these two flags without the lock, so they change together.
+            # The watched thread uses these two flags without the lock, so no call may separate their changes.
             self.is_blocked, self.has_moved = is_blocked, False
             _watched_threads.add(self)
             if is_changed:
@@ -112,7 +112,9 @@ if sys.version_info >= (3, 12):
     def _update_monitoring() -> None:
         needed_code: dict[int, tuple[CodeType, frozenset[int]]] = {}
         for code, offsets in (pair for thread in _watched_threads for pair in thread.offsets()):
-            _, known_offsets = needed_code.get(id(code), (code, frozenset[int]()))
+            known_offsets = frozenset[int]()
+            if id(code) in needed_code:
+                _, known_offsets = needed_code[id(code)]
             needed_code[id(code)] = code, known_offsets.union(offsets)
         tool = _tool_id()
         previous_code = _monitored_code.copy()

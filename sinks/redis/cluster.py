@@ -93,11 +93,13 @@ class SlotRange(NamedTuple):
 
 def _parse_ranges(reply: list[Any], queried_node: Address) -> list[SlotRange]:
     """Parse the `CLUSTER SLOTS` reply of the node `queried_node`. The reply leaves out failed replicas."""
-    # A node that does not know its own host name leaves it empty.
-    return sorted(
-        SlotRange(first, last, (host.decode() if host else queried_node[0], port), len(replicas))
-        for first, last, (host, port, *_), *replicas in reply
-    )
+    ranges = []
+    for first, last, primary, *replicas in reply:
+        host, port, *_ = primary
+        # A node that does not know its own host name leaves it empty.
+        address = (host.decode() if host else queried_node[0], port)
+        ranges.append(SlotRange(first, last, address, len(replicas)))
+    return sorted(ranges)
 
 
 def _range_of(slot: int, ranges: list[SlotRange]) -> SlotRange | None:

@@ -233,8 +233,8 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
         day_ago = time.time() - 86_400
         retrying_jobs = pages[0] or ()
         dead_jobs = [job for job in pages[1] or () if (_time_field(job, "failed_at") or 0) > day_ago]
-        unknown_classes = {_unknown_class(job) for job in (*retrying_jobs, *dead_jobs)}
-        if errors := sorted(filter(None, unknown_classes)):
+        class_errors = {_unknown_class(job) for job in (*retrying_jobs, *dead_jobs)}
+        if errors := sorted(filter(None, class_errors)):
             yield UNKNOWN_CLASS.found(f"jobs fail because Sidekiq lacks their class: {listed(errors)}")
 
     def _example_writes(self, destinations: Sequence[str]) -> list[Write]:

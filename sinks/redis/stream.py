@@ -218,7 +218,9 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         groups_by_name = {
             info[b"name"]: info for info in map(pairs, self.fence.read(stream, request("XINFO", "GROUPS", stream)))
         }
-        names = [name.encode() for name in self.config.options.consumer_groups] or [*groups_by_name] or [b""]
+        names = [name.encode() for name in self.config.options.consumer_groups]
+        if not names:
+            names = list(groups_by_name) or [b""]  # Without any group, measure one that has read nothing.
         groups = [groups_by_name.get(name, {b"last-delivered-id": b"0-0", b"lag": length}) for name in names]
         slowest_group = min(groups, key=lambda group: tuple(map(int, group[b"last-delivered-id"].split(b"-"))))
         unread, oldest = self._unread(stream, slowest_group, length, wanted)

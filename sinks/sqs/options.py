@@ -133,8 +133,11 @@ def is_address(queue: str) -> bool:
 
 def queue_for_celery(queue: str, prefix: str) -> str:
     """Return the name that a queue of Celery has in SQS. A URL or an ARN stays as it is."""
+    if is_address(queue):
+        return queue
     stem = queue.removesuffix(".fifo")
-    return queue if is_address(queue) else (prefix + stem).translate(_KOMBUS_SPELLING) + queue[len(stem) :]
+    suffix = queue.removeprefix(stem)
+    return (prefix + stem).translate(_KOMBUS_SPELLING) + suffix
 
 
 def check_queue(config: SinkConfig[SqsOptions]) -> None:

@@ -69,7 +69,8 @@ class ConfigFile:
         location = {"table": table} if schema == "public" else {"schema": schema, "table": table}
         keys: dict[str, Any] = {"library": "table", **location, "sink": sink, "native_workers": "none"}
         drafted = draft.written_keys
-        keys |= {key: drafted[key] for key in KEY_ORDER if key in drafted} | drafted
+        keys |= {key: drafted[key] for key in KEY_ORDER if key in drafted}
+        keys |= drafted  # The other settings follow.
         if keys.get("waiting") == []:
             keys["waiting"] = {"sql": "false"}  # The other facts can be shown while this one is unknown.
         if migrates:

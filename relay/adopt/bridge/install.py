@@ -66,9 +66,8 @@ def gets_bridge_steps(database: Database, adoption: AdoptionSettings) -> bool:
 
 def owner_script(steps: Sequence[Step]) -> str:
     """Return the steps as input for psql."""
-    set_timeout, reset_timeout = (
-        f"{statement(f'adopt/cutover/head_start/{name}').strip()};" for name in ("wait_briefly", "reset_wait")
-    )
+    set_timeout = statement("adopt/cutover/head_start/wait_briefly").strip() + ";"
+    reset_timeout = statement("adopt/cutover/head_start/reset_wait").strip() + ";"
     locking_statements = [step.sql for step in steps if not step.is_concurrent]
     lines = [set_timeout, *locking_statements, reset_timeout] if locking_statements else []
     lines += [step.sql for step in steps if step.is_concurrent]

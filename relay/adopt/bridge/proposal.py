@@ -267,11 +267,13 @@ def _revised_library(
     if not (sink and adoption.cutover):
         raise UsageError(f"[adopt.{name}] already reads this table, but has no cut-over: see relay adopt plan")
     own_sink = sources.at("sinks", sink) if sink == name else {}
-    before = sources.at("adopt", name), own_sink
-    after = with_answers(*before, {**_new_address(file, settings, sink, request), **request.answers})
-    trees = ({"adopt": {name: keys}, "sinks": {sink: sink_keys}} for keys, sink_keys in (before, after))
+    keys = sources.at("adopt", name)
+    answers = {**_new_address(file, settings, sink, request), **request.answers}
+    new_keys, new_sink = with_answers(keys, own_sink, answers)
     _refuse_facts(request)
-    return LibraryProposal(name, None, file, file.with_changes(sources, *trees))
+    before = {"adopt": {name: keys}, "sinks": {sink: own_sink}}
+    after = {"adopt": {name: new_keys}, "sinks": {sink: new_sink}}
+    return LibraryProposal(name, None, file, file.with_changes(sources, before, after))
 
 
 def _refuse_facts(request: Request) -> None:

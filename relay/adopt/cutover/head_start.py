@@ -98,14 +98,14 @@ def _build_trigger(
 ) -> Trigger | None:
     library = adoption.adapter.for_new_rows()
     column = library.time_column()
-    noted_column = delays.column_of(library)
+    delay_column = delays.column_of(library)
     gate = ("gate_function", "gate")
     older_sources = []
     if method == "reservation":
         source = reservations.trigger_source(conn, adoption)
         parts: tuple[str, ...] = (*gate, "reserving_function", "returning_trigger", "deferred_trigger")
-    elif method == "delay" and noted_column:
-        source = delays.trigger_source(conn, adoption, noted_column)
+    elif method == "delay" and delay_column:
+        source = delays.trigger_source(conn, adoption, delay_column)
         parts = (*gate, "noting_function", "gated_trigger")
         older_sources = [_delay_trigger_source(conn, adoption, column)] if column else []
     elif method == "delay" and column:

@@ -54,12 +54,13 @@ def recover(
     reservations = Reservations(adoption, renamed=renamed)
     mode = MoveMode(0, may_return=state.finished_at is None)
     total_jobs = 0
-    jobs = 1
-    while jobs:
+    while True:
         with steps.naming_missing_grants(database, adoption), database.transaction() as conn:
             conn.execute(statement("adopt/polling/transfer/begin"), params)
             steps.refuse_missing_grants(conn, adoption)
             jobs = reservations.return_late(conn, mode)
+        if not jobs:
+            break
         total_jobs += jobs
     restored_jobs = reservations.returned.back
     steps.add_details(database, log_id, {"back": restored_jobs, "sent": total_jobs - restored_jobs})

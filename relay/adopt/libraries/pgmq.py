@@ -75,10 +75,10 @@ class Pgmq(Library):
             if not name.startswith("q_"):
                 continue
             queue = name.removeprefix("q_")
-            has_other_tables = {(schema, f"a_{queue}"), (schema, "meta")} <= existing_tables
+            has_archive_and_meta = {(schema, f"a_{queue}"), (schema, "meta")} <= existing_tables
             partition = PARTITION.fullmatch(name)
             is_partition = partition is not None and (schema, partition[1]) in existing_tables
-            if has_other_tables and not is_partition:
+            if has_archive_and_meta and not is_partition:
                 queues.append({"queue": queue} if schema == cls.schema else {"schema": schema, "queue": queue})
         return queues
 

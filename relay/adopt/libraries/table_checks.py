@@ -111,16 +111,16 @@ def hidden_rows(conn: psycopg.Connection[Any], library: Library, role: str | Non
         "tables": [table for _, table in privileges],
         "role": role,
     }
-    return [
-        f"expected to see all rows of {table}, got row security: "
-        + (
-            f"the restrictive policy {restrictive_policy} can hide jobs; exempt the relay's role from it, or give it "
-            "bypassrls"
-            if restrictive_policy
-            else f"its policies can hide jobs; run: create policy relay_worker on {table} to relay_worker using (true);"
-        )
-        for table, restrictive_policy in conn.execute(statement("adopt/libraries/table_checks/hidden_rows"), params)
-    ]
+    problems = []
+    for table, restrictive_policy in conn.execute(statement("adopt/libraries/table_checks/hidden_rows"), params):
+        if restrictive_policy:
+            cause = f"the restrictive policy {restrictive_policy}"
+            remedy = "exempt the relay's role from it, or give it bypassrls"
+        else:
+            cause = "its policies"
+            remedy = f"run: create policy relay_worker on {table} to relay_worker using (true);"
+        problems.append(f"expected to see all rows of {table}, got row security: {cause} can hide jobs; {remedy}")
+    return problems
 
 
 def adapt(conn: psycopg.Connection[Any], library: Library) -> Tables:

@@ -464,7 +464,8 @@ def _belongs_to_library(table: Relation, library: Library) -> bool:
     schema, name = table
     if schema != library.table[0]:
         return False
-    has_own_schema = Library.schema not in (library.schema, schema)
+    default_schema = Library.schema
+    has_own_schema = default_schema not in (library.schema, schema)
     prefix = library.name if library.table_prefix is None else library.table_prefix
     has_prefix = bool(prefix) and name.startswith(prefix)
     return has_own_schema or has_prefix

@@ -165,8 +165,9 @@ class Transfer:
             refused = self._unfinishable(conn, [move.job for move in moves])
             skipped = skipped + refused
             moves = _without(moves, refused)
-        compressed_bytes = sum(size for move in moves if (size := len(move.job.body)) > COMPRESSED_FROM_BYTES)
-        if compressed_bytes > LZ4_FROM_BYTES:
+        body_sizes = [len(move.job.body) for move in moves]
+        bytes_to_compress = sum(size for size in body_sizes if size > COMPRESSED_FROM_BYTES)
+        if bytes_to_compress > LZ4_FROM_BYTES:
             conn.execute(statement("adopt/polling/transfer/prefer_lz4"))
         if moves:
             refused = self._write_and_finish(conn, moves, mode)

@@ -225,7 +225,9 @@ def _unpark(conn: psycopg.Connection[Any], destination: Mapping[str, Any], count
     stuck_key_by_id = {row[0]: row[1:] for row in conn.execute(statement("claims/destinations/lock_keys"), params)}
     ids = sorted({*ctid_by_id, *stuck_key_by_id})
     middle_ids = ids[counts.oldest : max(0, len(ids) - counts.newest)]
-    ids = list({*ids} - {*middle_ids}) + random.sample(middle_ids, min(counts.random, len(middle_ids)))
+    outer_ids = set(ids) - set(middle_ids)
+    random_ids = random.sample(middle_ids, min(counts.random, len(middle_ids)))
+    ids = [*outer_ids, *random_ids]
     if ctids := Ctids(ctid_by_id[row_id] for row_id in ids if row_id in ctid_by_id):
         conn.execute(statement("claims/destinations/unpark"), {"ctids": ctids})
     unpark(

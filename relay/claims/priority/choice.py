@@ -142,7 +142,9 @@ class Choice:
                     self._exhausted_shares.add(share)
                 # A share keeps the rest of its turn only if its messages are in a shard that another worker has
                 # claimed.
-                if not (self._is_ordered and first_ids.get(group) and first_ids[group] not in self.view.skip_ids):
+                first_id = first_ids.get(group)
+                is_in_busy_shard = self._is_ordered and first_id and first_id not in self.view.skip_ids
+                if not is_in_busy_shard:
                     del self.shares.owed[share]
         return capacity - remaining
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import islice, pairwise
 from typing import Any
 
@@ -94,7 +93,9 @@ class Groups:
         }
         rows = view.query("read_groups", params | view.exclusion_params(skip_keys))
         first_ids = {row[-1]: row[1] for row in rows if row[0] is None}
-        hints.update((group, min(first_ids.get(group, horizon + 1) - 1, horizon)) for group in quotas)
+        for group in quotas:
+            hints[group] = min(first_ids[group] - 1, horizon) if group in first_ids else horizon
         for group in list(islice(hints, max(len(hints) - MAX_HINTS, 0))):
             del hints[group]
-        return list(map(partial(tuple.__new__, Candidate), [row for row in rows if row[0] is not None])), first_ids
+        candidates = [tuple.__new__(Candidate, row) for row in rows if row[0] is not None]
+        return candidates, first_ids

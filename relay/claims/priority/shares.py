@@ -121,7 +121,9 @@ class Shares:
             # A level gets more than its guarantee if the higher levels have too few messages. Its credit then falls to
             # minus one message at the lowest, so that the extra messages do not cancel its guarantee later.
             self.credit[level] = min(max(credit, -100), 50 * max_owed)
-        unsent_by_share = Counter([message[-2:] for message in chosen]) - Counter([message[-2:] for message in sent])
+        chosen_by_share = Counter([(message.level, message.group) for message in chosen])
+        sent_by_share = Counter([(message.level, message.group) for message in sent])
+        unsent_by_share = chosen_by_share - sent_by_share
         owed = islice((unsent_by_share + self.owed).items(), MAX_OWED_GROUPS)
         self.owed = Counter({share: min(count, max_owed) for share, count in owed})
         self.turn += 1

@@ -23,8 +23,9 @@ from relay.runtime.terminal import shown
 MAX_PAYLOAD_BYTES: Final = {"text": 64 * 1024, "raw": 16 * 1024, "download": 2**20}
 """The maximum number of payload bytes to read, for each value of the parameter `show`."""
 FOLD_LINES = 25
+"""A text of more than twice as many lines is folded after this many."""
 FOLD_CHARACTERS = 2500
-"""A text of more than twice as many lines or characters is folded after this many."""
+"""A text of more than twice as many characters is folded after this many."""
 WITHHELD: Final = "The body is binary, so masks cannot be applied to it. It is not shown."
 
 

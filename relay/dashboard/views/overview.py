@@ -93,8 +93,8 @@ def plot_values(visit: Visit, sink: str, stats: StoredStats | None) -> dict[str,
         raise UsageError(f"expected one of these for hours: {', '.join(HOURS)}")
 
     def read(database: BoundedDatabase) -> tuple[int, list[Point]]:
-        ranges = (int(requested_hours),) if requested_hours else DEFAULT_HOURS
-        for hours in ranges:
+        candidate_hours = (int(requested_hours),) if requested_hours else DEFAULT_HOURS
+        for hours in candidate_hours:
             if points := read_points(database, sink, hours):
                 return hours, points
         return DEFAULT_HOURS[0], []
@@ -108,7 +108,8 @@ def plot_values(visit: Visit, sink: str, stats: StoredStats | None) -> dict[str,
             if sink_stats.name == sink:
                 newest = Point(stats.at, **sink_stats.plot_values())
                 points = [*(point for point in points if point.at < stats.at), newest]
-    start = end - hours * 3600 if requested_hours or not points else min(points[0].at, end - MIN_RANGE_S)
+    starts_at_first_point = bool(points) and not requested_hours
+    start = min(points[0].at, end - MIN_RANGE_S) if starts_at_first_point else end - hours * 3600
     step = minutes_per_point(hours)
     return {"points": panel, "plots": plots(points, start, end, step) if points else [], "step": step, "hours": HOURS}
 

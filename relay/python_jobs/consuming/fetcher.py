@@ -187,7 +187,8 @@ class Fetcher:
         stuck_sizes = [len(job.message.data) for job in self._scheduler.stuck_jobs(self._feed)]
         size = fetched_jobs.size - sum(stuck_sizes)
         messages = fetched_jobs.messages - len(stuck_sizes)
-        limit_by_bytes = -((size - MAX_BATCHES * settings.batch_bytes) // self._record_bytes)
+        free_bytes = MAX_BATCHES * settings.batch_bytes - size
+        limit_by_bytes = math.ceil(free_bytes / self._record_bytes)
         limit_by_memory = max(0, min(2 * settings.batch_messages - messages, limit_by_bytes))
         self._last_capacity = capacity
         self._dispatcher.is_full = not limit_by_memory

@@ -169,8 +169,8 @@ class Pairing:
             if index in pairs:
                 continue
             # Skip a row that may have no record, because it could be paired with the record of an earlier event.
-            expects_record = expects_similar or (row.is_recent and row.scope == "included" and not row.is_waiting)
-            if not expects_record:
+            expects_record = row.is_recent and row.scope == "included" and not row.is_waiting
+            if not expects_similar and not expects_record:
                 continue
             our_fields = set(_field_signatures(record))
             candidates = {
@@ -233,7 +233,9 @@ def _signatures(record: ConsumerRecord, known_ids: Sequence[str] = ()) -> Iterat
         if isinstance(envelope.get(name), dict)
     ]
     objects += [{name: text.decode(errors="replace")} for name, text in record.headers if text]
-    ids = {*known_ids, *(str(value) for fields in objects for name, value in fields.items() if ID_NAME.fullmatch(name))}
+    ids = set(known_ids)
+    for fields in objects:
+        ids.update(str(value) for name, value in fields.items() if ID_NAME.fullmatch(name))
     key = _normalized_key(record.key)
     values = {_canonical_json(without_nulls(layer)) for layer in layers}
     yield from ((0, record.topic, event_id, key, value) for event_id in ids for value in values)

@@ -133,18 +133,25 @@ class Search:
     def _may_precede(self, time_us: int, partition: tuple[str, int]) -> bool:
         return not 0 < self._first_us.get(partition, 0) < time_us
 
-    def causes(self, sink: SinkModel) -> Iterator[tuple[SampleRow, str]]:
-        """Yield each row without a record, and the cause that the evidence supports."""
-        # A higher rank means an older row.
-        age_ranks = {id(row): rank for rank, (row, _) in enumerate(self._samples)}
+    def _paired_ranks(
+        self, age_ranks: dict[int, int]
+    ) -> tuple[dict[tuple[str, int], int], dict[tuple[str, bytes | None], int]]:
+        """Return the age rank of the oldest paired row of each partition, and of the newest of each key."""
         oldest_by_partition: dict[tuple[str, int], int] = {}
         newest_by_key: dict[tuple[str, bytes | None], int] = {}
         for pair in self.pairs:
             rank = age_ranks[id(pair.row)]
-            their_partition = (pair.their_record.topic, pair.their_record.partition)
-            their_key = (pair.their_record.topic, pair.their_record.key)
-            oldest_by_partition[their_partition] = max(rank, oldest_by_partition.get(their_partition, rank))
-            newest_by_key[their_key] = min(rank, newest_by_key.get(their_key, rank))
+            partition = (pair.their_record.topic, pair.their_record.partition)
+            key = (pair.their_record.topic, pair.their_record.key)
+            oldest_by_partition[partition] = max(rank, oldest_by_partition.get(partition, rank))
+            newest_by_key[key] = min(rank, newest_by_key.get(key, rank))
+        return oldest_by_partition, newest_by_key
+
+    def causes(self, sink: SinkModel) -> Iterator[tuple[SampleRow, str]]:
+        """Yield each row without a record, and the cause that the evidence supports."""
+        # A higher rank means an older row.
+        age_ranks = {id(row): rank for rank, (row, _) in enumerate(self._samples)}
+        oldest_by_partition, newest_by_key = self._paired_ranks(age_ranks)
         oldest_rank = max((age_ranks[id(pair.row)] for pair in self.pairs if pair.row.is_recent), default=-1)
         last_position = max((pair.row.position for pair in self.pairs if pair.row.position), default=None)
         paired_kinds = {pair.row.message.kind for pair in self.pairs}
@@ -171,11 +178,11 @@ class Search:
             latest_us = self._pairing.latest_us(record)
             has_key = latest_us is not None
             has_later_record = latest_us is not None and 0 < created_us < latest_us
-            may_be_sent = not row.is_waiting or has_later_record
+            may_have_been_sent = not row.is_waiting or has_later_record
             newest_rank = newest_by_key.get((topic, record.key))
             has_newer_pair = newest_rank is not None and newest_rank < rank
             may_be_compacted = has_key and (newest_rank is None or has_newer_pair)
-            if not self.pairs and has_key and may_be_sent:
+            if not self.pairs and has_key and may_have_been_sent:
                 yield row, "other_values"
             elif row.is_waiting and _is_after(row.position, last_position):
                 yield row, "unsent"

@@ -209,9 +209,9 @@ def _interpretations(union: list[Type], value: Any) -> list[tuple[Type, Any]]:
     if isinstance(value, dict) and len(value) == 1:
         ((name, content),) = value.items()
         if named_branches := _branches_named(union, name):
-            return [(branch, content) for branch in named_branches] + [
-                (branch, value) for branch in plain_branches if _accepted_keys(branch, value)
-            ]
+            wrapped = [(branch, content) for branch in named_branches]
+            plain = [(branch, value) for branch in plain_branches if _accepted_keys(branch, value)]
+            return wrapped + plain
     return [(branch, value) for branch in plain_branches]
 
 
@@ -356,7 +356,10 @@ def _convert_logical(schema: Type, value: Any) -> int | bytes | str | None:
     # Consumers fail on a time of 24 hours or more. But they ignore a logical type that annotates the wrong underlying
     # type, so only the two valid combinations are checked.
     is_time = (kind, logical) in {("int", "time-millis"), ("long", "time-micros")}
-    return values.integer(number, range(86_400 * 10**9 // _NANOS[unit])) if is_time else number
+    if not is_time:
+        return number
+    units_per_day = 86_400 * 10**9 // _NANOS[unit]
+    return values.integer(number, range(units_per_day))
 
 
 def _convert_decimal(schema: Type, value: Any) -> bytes | None:

@@ -402,8 +402,12 @@ def field_names(value: Any) -> Iterable[str] | None:
     """Return the fields of a dataclass or a pydantic model that make up its value."""
     if is_dataclass(value):
         return [field.name for field in fields(value) if field.init or field.compare]
-    model_fields = getattr(type(value), "model_fields" if hasattr(type(value), "model_dump") else "__fields__", None)
-    return [*model_fields, *(getattr(value, "model_extra", None) or ())] if isinstance(model_fields, dict) else None
+    attribute = "model_fields" if hasattr(type(value), "model_dump") else "__fields__"
+    model_fields = getattr(type(value), attribute, None)
+    if not isinstance(model_fields, dict):
+        return None
+    extra_fields = getattr(value, "model_extra", None) or ()
+    return [*model_fields, *extra_fields]
 
 
 def _private_names_with_default_value(model: Any) -> Iterator[str]:

@@ -30,9 +30,10 @@ def unset_notes(value: Any) -> list[str]:
 
 def restore_unset(value: Any, notes: Iterable[str]) -> None:
     """Mark the fields of a value's models as unset, as `unset_notes` has found them in the caller's value."""
-    flags_by_path = {
-        path: iter(flags) if flags else repeat("1") for path, _, flags in (note.partition(":") for note in notes)
-    }
+    flags_by_path: dict[str, Iterator[str]] = {}
+    for note in notes:
+        path, _, flags = note.partition(":")
+        flags_by_path[path] = iter(flags) if flags else repeat("1")
     if not flags_by_path:
         return
     for path, name, fields_set in _model_fields(value, ""):

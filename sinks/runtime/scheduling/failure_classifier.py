@@ -86,9 +86,8 @@ class FailureClassifier:
         now = time.monotonic()
         previous_failure = self._failures.get(message_id)
         is_singled_out = previous_failure is not None and recent.accepted_start > previous_failure.last
-        is_down = recent.failures >= FAILURES_IN_A_ROW or recent.accepted_end < max(
-            started - RECENT_S, self.recent_from
-        )
+        recent_since = max(started - RECENT_S, self.recent_from)
+        is_down = recent.failures >= FAILURES_IN_A_ROW or recent.accepted_end < recent_since
         first_failed_at = None
         if failure.outage is not None and is_down and not is_singled_out:
             outcome: Outcome = failure.outage
@@ -96,9 +95,8 @@ class FailureClassifier:
             outcome = Retry(failure.reason, failure.after)
         else:
             first_failed_at = self._first_failure(previous_failure, now)
-            outcome = Retry(
-                failure.reason, max(min((now - first_failed_at) / 10, LONGEST_DELAY_S), failure.after), counted=False
-            )
+            backoff_s = min((now - first_failed_at) / 10, LONGEST_DELAY_S)
+            outcome = Retry(failure.reason, max(backoff_s, failure.after), counted=False)
         _remember(self._failures, message_id, _FailureTimes(first_failed_at, now))
         return outcome
 

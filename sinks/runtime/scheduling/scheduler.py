@@ -302,7 +302,7 @@ class Scheduler:
             job.feed = feed
             job.origin = origin
             job.message = message
-            # Other threads read a running call without the lock, so its origin and its message change together.
+            # Other threads read these two fields without the lock, so nothing may run between their changes.
             call.origin, call.messages = origin, [message]
             if call not in self._calls:
                 feed.return_now(job)

@@ -91,7 +91,8 @@ def record_of(
     if not (isinstance(kind, str) and 0 < len(kind) <= 255):
         raise Unreadable("its kind does not have 1 to 255 characters")
     is_body = is_text or "body" in job or not is_json(data)
-    payload, body = (None, data) if is_body else (data, None)
+    payload = None if is_body else data
+    body = data if is_body else None
     # The id is negative so that it matches no outbox row. It is as unique and as stable as the `message_id`.
     numeric_id = -(message_id.int & _ID_BITS)
     values = (numeric_id, kind, job.get("key", key), payload, body, headers, message_id, 1, created_us, ())

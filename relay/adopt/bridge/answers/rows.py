@@ -202,12 +202,16 @@ def _lists_states(condition: str, state: object) -> bool:
     if len(branches) > 1:
         return all(_lists_states(branch, state) for _, branch in branches)
     words = [name_of(token) or token for token in code_tokens(terms[0]) if not token.startswith("'")]
-    return words[:1] == [state] and bool(strings_in(condition)) and set(words[1:]) <= {"=", "in", "(", ",", ")"}
+    starts_with_state = words[:1] == [state]
+    is_plain_list = set(words[1:]) <= {"=", "in", "(", ",", ")"}
+    return starts_with_state and bool(strings_in(condition)) and is_plain_list
 
 
 def _passed_time(draft: BridgeDraft, term: str) -> tuple[str, str | None, bool] | None:
     """If the term says that a time has passed, return the time's SQL, its zone, and whether null passes too."""
-    comparison, *null_tests = sorted((unwrapped(text) for _, text in split_at(term, "or")), key=_null_operand)
+    branches = [unwrapped(text) for _, text in split_at(term, "or")]
+    # The comparison has no null operand, so it sorts first.
+    comparison, *null_tests = sorted(branches, key=_null_operand)
     match = re.fullmatch(r'(\w+|"[^"]+"|(?i:coalesce|greatest|least|to_timestamp|)\((.*)\)) ?<=? ?(.+)', comparison)
     if match is None:
         return None

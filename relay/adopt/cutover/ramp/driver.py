@@ -135,7 +135,11 @@ class Driver:
         if not was_watched:
             progress.depth = progress.unknown_since = progress.complete_at = progress.sent_at = progress.relay_at = None
         started_at = time.monotonic()
-        (progress.recheck or progress).checks = self._health.check(progress, now)
+        checks = self._health.check(progress, now)
+        if progress.recheck:
+            progress.recheck.checks = checks
+        else:
+            progress.checks = checks
         progress.checked_at = now
         self._check_s = time.monotonic() - started_at
         if not progress.findings("unknown"):

@@ -89,7 +89,11 @@ class Health:
         """Return whether consumers could lose a job, and the sink keeps no history from which to resend it."""
         tracker = self._tracker({})
         history_rows = self._database.query(statement("history/replay/sink"), self._params)
-        return not runs_jobs(self._sink) and (tracker is None or tracker.loses_jobs) and history_rows != [(True,)]
+        if runs_jobs(self._sink):
+            return False
+        may_lose_jobs = tracker is None or tracker.loses_jobs
+        keeps_history = history_rows == [(True,)]
+        return may_lose_jobs and not keeps_history
 
     def check(self, progress: Progress, now: float) -> list[Check]:
         """Run the checks, and store their measurements in `progress`. Raises as `Database.query` does."""

@@ -127,7 +127,10 @@ class Checks:
             values = COMMA.join(map(raw, options.id_parts)) if self.sql.failing is None else names["id"]
             if duplicate := self._run("shared_id", **names, id_values=values).fetchone():
                 keys = definition.unique_keys()
-                hint = f", such as id = {keys[0]}".replace("'", '"') if keys else ""
+                hint = ""
+                if keys:
+                    toml_array = str(keys[0]).replace("'", '"')
+                    hint = f", such as id = {toml_array}"
                 yield f"id: expected columns that tell all rows of {table} apart{hint}, got the id {duplicate[0]} twice"
         if options.own_message_id:
             duplicate = self._run("shared_message_id", **names).fetchone()

@@ -101,12 +101,15 @@ def _waiting_conditions(definition: Definition, options: TableOptions) -> dict[S
         conditions |= {term: source_sql(definition, term) for term in terms}
     if options.state and isinstance(options.waiting, tuple):
         conditions[options.state] = state_condition(definition, options.state, options.waiting)
-    # An index predicate can neither depend on the current time nor use the row alias `t`.
-    return {
-        source: condition
-        for source, condition in conditions.items()
-        if columns_of(source) & options.changes.keys() and not can_change(source) and "t" not in columns_of(source)
-    }
+    usable_conditions = {}
+    for source, text in conditions.items():
+        columns = columns_of(source)
+        if columns.isdisjoint(options.changes):
+            continue
+        # An index predicate can neither depend on the current time nor use the row alias `t`.
+        if not can_change(source) and "t" not in columns:
+            usable_conditions[source] = text
+    return usable_conditions
 
 
 def _supports_polling(

@@ -80,8 +80,8 @@ def _due_order(draft: Draft) -> list[Any]:
     if "run_at" not in draft.keys and (len(draft.id_columns) > 1 or _has_random_id(draft)):
         key = "created_at"
     column = draft.column_of(key)
-    time = column.name if column else draft.keys.get(key)
-    order = [time] if time else []
+    sort_key = column.name if column else draft.keys.get(key)
+    order = [sort_key] if sort_key else []
     return order + [name for name in draft.id_columns if name not in order]
 
 
@@ -99,7 +99,8 @@ def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> li
     ]
     high_first = _high_ran_first(draft, priority)
     # An index can be scanned backwards, so DESC on the priority is evidence only if the next column is not DESC too.
-    if high_first is None and any(directions[0] and not any(directions[1:2]) for directions in index_directions):
+    has_descending_index = any(directions[:2] in ([True], [True, False]) for directions in index_directions)
+    if high_first is None and has_descending_index:
         high_first = True
     if high_first is not None:
         return [f"-{name}" if high_first else name]

@@ -355,8 +355,8 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
     ]
     markers_by_meaning: dict[str, list[Column]] = {}
     for column, meaning in markers:
-        is_done_marker = meaning == "done" and (bool(done_changes) or not has_state)
-        value = _done_value(draft, column) if is_done_marker else None
+        belongs_in_done = meaning == "done" and (bool(done_changes) or not has_state)
+        value = _done_value(draft, column) if belongs_in_done else None
         if value is not None:
             done_changes = {**done_changes, column.name: value}
             if not has_state and not _is_in_use(draft, column):
