@@ -60,5 +60,7 @@ class Referring(ABC):
         # Send a stub, because an empty body would delete the key from a compacted topic, and would not help a person
         # who inspects the message.
         stub = json.dumps({REFERENCE: reference}).encode()
-        payload, body = (None, stub) if message.payload is None else (stub, None)
+        is_body = message.payload is None
+        payload = None if is_body else stub
+        body = stub if is_body else None
         return message._replace(payload=payload, body=body, headers={**message.headers, REFERENCE: reference})

@@ -206,7 +206,8 @@ def _add_trend(bottleneck: Bottleneck, sink: SinkStats, previous_stats: StoredSt
     if not _has_comparable_size(sink):
         return
     # Rows that have moved since their table was counted are in both numbers.
-    rows, messages = (sink.backlog.rows, sink.backlog.messages) if sink.backlog else (0, 0)
+    rows = sink.backlog.rows if sink.backlog else 0
+    messages = sink.backlog.messages if sink.backlog else 0
     if rows and (now - sampled_at < MIN_TABLE_TREND_S or abs(change) <= min(rows, messages)):
         return
     # A small change of an estimate may be the sample's error.

@@ -49,7 +49,8 @@ def open_database(
     from relay.commands.slow_statements import TimedDatabase
     from relay.database.connection import Database
 
-    return (TimedDatabase if sys.stderr.isatty() else Database)(
+    database_class = TimedDatabase if sys.stderr.isatty() else Database
+    return database_class(
         settings.database_url,
         timeout=timeout or settings.database.timeout,
         name=name,

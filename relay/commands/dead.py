@@ -215,7 +215,8 @@ def requeue(
         details = {"locked": locked, "gone": gone}
         print_json(document | _not_zero(details) | (_outcome_fields(outcome) if outcome else {}))
     else:
-        verb, number = ("would requeue", matched - duplicates) if dry_run else ("requeued", requeued)
+        verb = "would requeue" if dry_run else "requeued"
+        number = matched - duplicates if dry_run else requeued
         click.echo(f"{verb} {counted(number, 'message')}")
         duplicate_text = WOULD_STAY if dry_run else DUPLICATE
         for number, explanation in ((duplicates, duplicate_text), (locked, LOCKED), (gone, GONE)):
@@ -295,7 +296,8 @@ def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **para
         keys = [{"sink": sink, "key": key} for sink, key in blocked]
         print_json({"matched": matched, "discarded": discarded, "dry_run": dry_run, "blocked_keys": keys})
     else:
-        verb, number = ("would discard", matched) if dry_run else ("discarded", discarded)
+        verb = "would discard" if dry_run else "discarded"
+        number = matched if dry_run else discarded
         click.echo(f"{verb} {counted(number, 'message')}")
         if not dry_run and matched > discarded:
             click.echo(f"{counted(matched - discarded, 'message')} {GONE}")

@@ -65,7 +65,8 @@ def _parse_absolute(text: str, future: bool) -> datetime | None:
     if re.fullmatch(r"[0-9]{4}/[0-9]{2}/[0-9]{2}.*", text):
         text = text.replace("/", "-", 2)
     zoned = _ZONED.fullmatch(text)
-    local, zone = (zoned[1], _zone(zoned[2])) if zoned else (text, None)
+    local = zoned[1] if zoned else text
+    zone = _zone(zoned[2]) if zoned else None
     if zone and _TIME_OF_DAY.fullmatch(local):
         return _today_at(local, zone, future)
     # A date without separators has eight digits. Python would read any further digits as a time of day.

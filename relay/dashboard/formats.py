@@ -73,7 +73,8 @@ def amount(stats: SinkStats, name: str) -> str:
     if name in stats.uncounted:
         return "?"
     if name == "oldest_due_seconds":
-        return (span if name not in stats.inexact else about_span)(value or None)
+        format_span = about_span if name in stats.inexact else span
+        return format_span(value or None)
     return number(value) if stats.is_exact(name) else about(value)
 
 

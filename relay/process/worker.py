@@ -33,7 +33,9 @@ def new_engine(queue: Queue, sink: Sink, **arguments: Any) -> Engine:
     """Return the engine that fits a sink. The arguments are those of `Engine`."""
     if isinstance(sink, Concurrent) and sink.takes_calls:
         return CallEngine(queue, sink, **arguments)
-    return (UploadEngine if isinstance(sink, Uploading) else BatchEngine)(queue, sink, **arguments)
+    if isinstance(sink, Uploading):
+        return UploadEngine(queue, sink, **arguments)
+    return BatchEngine(queue, sink, **arguments)
 
 
 class Worker:

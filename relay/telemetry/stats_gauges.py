@@ -152,7 +152,8 @@ class Gauges(Collector):
                 values[name].setdefault(labels, value)
         for name, series in values.items():
             text, *names = METRICS[name]
-            family = (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(name, text, labels=names)
+            family_class = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+            family = family_class(name, text, labels=names)
             for labels, value in series.items():
                 family.add_metric(labels, value)
             yield family

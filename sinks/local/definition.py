@@ -108,7 +108,8 @@ class JobDefinition:
         is_typed = TYPED in message.headers if self.typed is None else self.typed
         # Parse the JSON again, so that a job that modifies its arguments does not modify `message.payload`. This is
         # also faster.
-        payload = (parse_exactly if is_typed else _parse_json)(message.data.decode())
+        text = message.data.decode()
+        payload = parse_exactly(text) if is_typed else _parse_json(text)
         args: Sequence[Any]
         if type(payload) is dict:
             args = ()

@@ -82,7 +82,8 @@ class Failures(NamedTuple):
         # `raise Retry(…) from error` reports that error to the log and the hooks. A plain `raise Retry(…)` does not.
         unexpected_error = error if request is None or outcome is None else request.__cause__
         if outcome is None:
-            outcome = (base.Reject if self._is_fatal(error, message.kind) else base.Retry)(describe_error(error))
+            outcome_class = base.Reject if self._is_fatal(error, message.kind) else base.Retry
+            outcome = outcome_class(describe_error(error))
         if isinstance(outcome, base.Reject) or _is_counted(outcome):
             outcome = self._with_tracebacks(outcome, error)
         tracebacks = [] if unexpected_error is None else [self._format_for_log(error)]

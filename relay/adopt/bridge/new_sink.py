@@ -44,7 +44,10 @@ def with_answers(
             if not sink:
                 raise UsageError(f"{setting}: other messages may use this sink, so edit its section in the file")
             name, _, option = setting.removeprefix(SINK_PREFIX).partition(".")
-            target, name = (new_sink.setdefault(name, {}), option) if option else (new_sink, name)
+            target = new_sink
+            if option:
+                target = new_sink.setdefault(name, {})
+                name = option
         target[name] = value
         if value == "":
             del target[name]

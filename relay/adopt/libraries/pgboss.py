@@ -145,7 +145,8 @@ class PgBoss(Library):
             names[name] = identifier("j", name) if name in layout.columns else Literal(default)
         # pg-boss 9 sorts its index on queue names bytewise, so only the operator ~<~ can use that index.
         names |= {"below": SQL("~<~" if layout.is_version_9 else "<"), "paused": Literal(False), "heartbeat": SQL("")}
-        rules, whole = ("rules_9", "whole_9") if layout.is_version_9 else ("rules", "whole")
+        rules = "rules_9" if layout.is_version_9 else "rules"
+        whole = "whole_9" if layout.is_version_9 else "whole"
         optional_parts = {"paused": layout.can_pause, "heartbeat": "heartbeat_on" in layout.columns}
         names = with_parts(
             self, names, rules, whole, *(part for part, is_needed in optional_parts.items() if is_needed)

@@ -4,6 +4,7 @@ groups take turns. The choice only reads, and the claim checks each message agai
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict, deque
 from collections.abc import Collection
 from dataclasses import replace
@@ -152,7 +153,7 @@ class Choice:
         """Return the quota of each group that has one of the level's next turns. If earlier reads came up short, return
         more groups than `capacity` requires.
         """
-        turns = -(-capacity // self.quantum)
+        turns = math.ceil(capacity / self.quantum)
         count = min(turns * 4**read_index, max(capacity, MAX_TURNS))
         exhausted_groups = {group for share_level, group in self._exhausted_shares if share_level == level}
         if level not in self._complete_levels and len(set(self._rings[level]) - exhausted_groups) < turns:

@@ -114,7 +114,9 @@ def plain_record(
         message = Message(0, UNREADABLE, key, None, data, headers, uuid5(NAMESPACE_URL, location), 1, now_us)
         return Record(message, lease, position, problem=f"{location} cannot be read: {error}", is_foreign=is_foreign)
     message_id = uuid5(NAMESPACE_URL, identity)
-    payload, body = (data, None) if is_json(data) else (None, data)
+    is_body = not is_json(data)
+    payload = None if is_body else data
+    body = data if is_body else None
     created_us = 1000 * time_ms if 0 < time_ms < _LAST_MS else now_us
     message = Message(
         -(message_id.int & _ID_BITS), foreign_kind, key, payload, body, headers, message_id, 1, created_us
