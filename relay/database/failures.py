@@ -97,7 +97,7 @@ def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError
 
 
 def _foreign_trigger_function(error: psycopg.Error, state: str) -> str | None:
-    """Return the application's function that a trigger called and that caused the error, or None."""
+    """Return the application's function that caused the error in a trigger, or None."""
     if not state.startswith(("42", "3F", "23", "P0")):
         return None
     match = _FOREIGN_TRIGGER.search(error.diag.context or "")

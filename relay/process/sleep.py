@@ -69,7 +69,8 @@ class Sleep:
 
     def take_over(self) -> None:
         """Stop standing by. The worker polls for a moment, because writers may not yet know that they should notify."""
-        now = time.monotonic()  # No call may separate the two changes, which the worker's thread reads.
+        # Read the clock first, so that no call separates the two changes that the worker's thread reads.
+        now = time.monotonic()
         self.watch = WatchMode.LISTENS
         self._unnotified_work_at = now
         self.wake(notified=False)

@@ -198,7 +198,7 @@ class StatsCollector:
         ((stored_at,),) = self._database.query(
             statement("telemetry/stats/store"), {"worker": self._worker, "exported": self._exported, **params}
         )
-        # No call may separate these two changes, which `current` reads in another thread.
+        # One assignment, so that no call separates the two changes, which `current` reads in another thread.
         self._latest_stats, self._collected_at = StoredStats(stored_at, 0.0, self._worker, snapshot), time.monotonic()
         return snapshot
 
@@ -497,15 +497,15 @@ class SnapshotBuilder:
     def _server(self) -> ServerStats:
         previous_stats = self._previous.snapshot.server if self._previous else None
         refused_at = previous_stats.wal_refused_at if previous_stats else None
-        was_just_refused = False
+        was_recently_refused = False
         if previous_stats is not None and refused_at is not None:
-            was_just_refused = 0 <= previous_stats.at - refused_at < WAL_RETRY_S
-        wal = None if was_just_refused else self._read_part("wal", self._wal_position)
+            was_recently_refused = 0 <= previous_stats.at - refused_at < WAL_RETRY_S
+        wal = None if was_recently_refused else self._read_part("wal", self._wal_position)
         server = ServerStats.model_validate_json(
             self._database.query(statement("telemetry/stats/server"), {"wal": wal})[0][0]
         )
         if wal is None:
-            server.wal_refused_at = refused_at if was_just_refused else server.at
+            server.wal_refused_at = refused_at if was_recently_refused else server.at
         horizon = read_horizon(self._database)
         server.sees_all = horizon.sees_all
         server.oldest_snapshot_xids = max((holder.xid_age for holder in horizon.holders), default=0)

@@ -187,7 +187,8 @@ def _skip_reason(
     remaining_members = {*old_members} & {*members}
     if remaining_members or commit.has_epoch:
         return ""
-    # Some clients never send an epoch, so a missing one shows a reset only if the last commit had one.
+    # Some clients never send an epoch. So a missing one shows a reset only if the last commit had one, or if the
+    # group had no members at either check.
     stayed_empty = not (old_members or members)
     return _RESET if last_check["epoch"] or stayed_empty else ""
 

@@ -68,8 +68,8 @@ class Throttle:
                 statement("adopt/cutover/throttle/unreported"), {"relations": self._relations}
             )
         workers_run = time.monotonic() < self._quiet_at if share == 100 else share > 0
-        can_detect_workers = bool(self._relations) or not self._has_workers
-        self.is_alone = share == 100 and can_detect_workers and not workers_run
+        knows_if_workers_run = bool(self._relations) or not self._has_workers
+        self.is_alone = share == 100 and knows_if_workers_run and not workers_run
         self._set_rate(self._shared_rate if workers_run else None)
 
     def note_move(self, conn: psycopg.Connection[Any]) -> None:

@@ -289,7 +289,7 @@ class Dispatcher:
         if takeover.claim is not None:
             self._link.take_over(takeover, takeover.claim)
             self._acknowledge([job for job in takeover.taken if job in self.jobs.taken], are_stored=True)
-        # Unless the database was at fault, the jobs that remain here were refused. The count of the others is not read.
+        # Count a refusal for every job. Those that the outbox took have left `self.jobs`, so their count is never read.
         if not takeover.has_database_failed:
             for job in takeover.calls:
                 job.refusals += 1

@@ -33,8 +33,8 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
     # Sorting by the key itself does not change the order within a key.
     first_sort_key = next((source for source in order if source != options.key), order[0])
     counter_columns = find_counters(definition, options)
-    time_columns = columns_of(options.run_at) & definition.columns.keys()
-    retry_times = sorted(name.lower() for name in time_columns if RETRY_TIME.search(name.lower()))
+    run_at_columns = columns_of(options.run_at) & definition.columns.keys()
+    retry_times = sorted(name.lower() for name in run_at_columns if RETRY_TIME.search(name.lower()))
     if options.key and retry_times and _text(first_sort_key) in counter_columns:
         return WriteOrder(
             order, f"later rows of a key overtake a row that waits for {retry_times[0]}. To prevent that, remove run_at"
