@@ -329,6 +329,25 @@ def test_sqs_counts_that_are_a_minute_old_prove_nothing(ramping, elasticmq, skip
     assert ramp.rounds(1) == (("done", 100) if works else ("stepped_back", 0))
 
 
+def test_an_sqs_message_that_dies_between_the_counts_of_both_queues_has_failed(ramping, elasticmq, skip, monkeypatch):
+    queue = RedrivenQueue(elasticmq)
+    ramp = ramping(queue.sink)
+    ramp.deliver(1)
+    running = queue.receive()
+    assert (ramp.rounds(3), len(running)) == (("running", 100), 1)
+    counts = SqsClient.counts
+
+    def count_and_fail(client, name):
+        found = counts(client, name)
+        if running:
+            queue.fail(running.pop())
+        return found
+
+    monkeypatch.setattr(SqsClient, "counts", count_and_fail)
+    skip(61)
+    assert (ramp.rounds(1), ramp.steps()) == (("stepped_back", 0), [(100, 1, 0, 1, 0)])
+
+
 def test_an_emptied_dead_letter_queue_hides_no_failure(ramping, elasticmq, skip):
     queue = RedrivenQueue(elasticmq)
     ramp = ramping(queue.sink)

@@ -240,6 +240,16 @@ def test_a_column_that_would_not_move_and_a_body_of_bytes_are_named_with_their_r
     assert shop.owner.json("adopt", "inventory", "jobs")["unknown"] == []
 
 
+def test_raw_bodies_and_json_payloads_move_in_one_insert(shop):
+    """A refused insert would be repeated in parts, and leave gaps in the ids."""
+    shop.create("create table jobs (id serial primary key, payload bytea)")
+    shop.describe('kind_is = "a"\notherwise = "raw"')
+    shop.start(100)
+    shop.sql(r"insert into jobs (payload) values ('[1]'), ('\xff'), ('[3]')")
+    shop.mover()
+    assert shop.messages("id, payload, body") == [(1, [1], None), (2, None, b"\xff"), (3, [3], None)]
+
+
 def test_a_table_that_marks_no_job_as_running_is_warned_of(shop):
     shop.create(LOOSE)
     shop.describe(f'kind_is = "a"\n{STATE}')

@@ -141,6 +141,14 @@ def test_a_running_cutover_goes_on_with_a_warning(shop):
     assert shop.value(OUR_TRIGGERS) == 0
 
 
+def test_a_cutover_that_delays_nothing_is_not_warned_of_a_risky_delay(shop):
+    shop.create(f"{TABLE}; {APPLICATIONS['an audit trigger'][0]}")
+    shop.describe(KEYS)
+    assert shop.start(100) == Facts("0 % ... audit")
+    status = shop.relay.json("cutover", "status", "jobs")
+    assert (shop.value(OUR_TRIGGERS), Facts("audit") in status["warnings"]) == (0, False)
+
+
 LEASES = """
 create table jobs (id serial primary key, kind text default 'a', payload jsonb default '[]', locked_until timestamptz)
 """
