@@ -18,7 +18,8 @@ from tests.servers.redis import DEFAULT_VERSION, find_redis
 
 pytestmark = pytest.mark.long
 
-TEST = "tests/integration/redis/test_stream.py::test_fields_of_an_entry"
+TEST = f"tests/integration/redis/test_stream.py::test_fields_of_an_entry[{DEFAULT_VERSION}]"
+"""Only this version has an image here, and the others cannot be downloaded without a network."""
 
 
 def test_a_test_of_a_sink_gets_its_redis_from_testcontainers(tmp_path):

@@ -10,6 +10,7 @@ import tempfile
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import uuid4
@@ -160,10 +161,12 @@ max_message_size = {MAX_MESSAGE_SIZE}
             count = channel.queue_declare(queue, passive=True).method.message_count
             # With `auto_ack`, messages that arrive after the count would be consumed and lost.
             deliveries = channel.consume(queue) if count else iter(())
-            taken = [next(deliveries) for _ in range(count)]
-            if taken:
-                channel.basic_ack(taken[-1][0].delivery_tag, multiple=True)
-        return [Delivery(method.routing_key, properties, body) for method, properties, body in taken]
+            taken = []
+            for method, properties, body in islice(deliveries, count):
+                # A quorum queue stops delivering while too many messages are unacknowledged.
+                channel.basic_ack(method.delivery_tag)
+                taken.append(Delivery(method.routing_key, properties, body))
+        return taken
 
     def _serves(self) -> bool:
         if not (port_open(self.port) and port_open(self.tls_port)):
