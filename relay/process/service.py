@@ -57,6 +57,7 @@ from relay.runtime.outage_retries import Stopped, retrying
 from relay.runtime.timers import Interval
 from relay.telemetry.combined_metrics import CombinedMetrics
 from relay.telemetry.http import HttpServer
+from relay.telemetry.log_writer import STANDARD_ERROR
 from relay.telemetry.stats_collector import TIMEOUT_S, StatsCollector
 from relay.telemetry.stats_gauges import Gauges
 from sinks.basics.start_folder import START_FOLDER
@@ -98,6 +99,8 @@ def _wait_until(wait: Callable[[float | None], object], deadline: float) -> None
 
 def _exit_for_patches(library: str) -> NoReturn:
     """Exit immediately, because monkey-patched threads can neither work nor shut down cleanly."""
+    if library == "eventlet":
+        STANDARD_ERROR.reset()  # eventlet replaces the lock inside the writer's condition, so every write would fail.
     log.error("the application has applied monkey patches", code="process_patched", library=library, remedy=REMEDY)
     os._exit(UsageError.exit_code)
 

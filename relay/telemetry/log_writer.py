@@ -31,10 +31,11 @@ class LogWriter:
         self.on_dropped: Callable[[int], None] = lambda lines: None
         """Called in a new thread with the number of lost lines, once the log takes lines again."""
         self._descriptor = descriptor
-        self._reset()
-        os.register_at_fork(after_in_child=self._reset)
+        self.reset()
+        os.register_at_fork(after_in_child=self.reset)
 
-    def _reset(self) -> None:
+    def reset(self) -> None:
+        """Start again with a new lock and no buffered lines. The next line starts a new thread."""
         self._changed = threading.Condition()
         self._lines: deque[bytes] = deque()
         self._bytes = self._written = self._accepted = self._unreported = 0
