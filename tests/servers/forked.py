@@ -36,7 +36,9 @@ pythons = {sys.executable}
 def popen(argv, **options):
     """As `subprocess.Popen`; a fork if the command is `relay`, and nothing asks for a new interpreter."""
     argv = [os.fspath(part) for part in argv]
-    if enabled and _is_plain(options.get("env") or os.environ) and not options.get("user"):
+    # A fork would be in the network namespace of the process that it comes from, and not in the caller's.
+    may_fork = enabled and _network() == _NETWORK_AT_START
+    if may_fork and _is_plain(options.get("env") or os.environ) and not options.get("user"):
         for python in pythons:
             for prefix in ([python, "-m", "relay"], [str(Path(python).with_name("relay"))]):
                 if argv[: len(prefix)] == prefix:
@@ -78,7 +80,14 @@ def _read_at_start(environment):
     return {name: value for name, value in environment.items() if name.startswith(READ_AT_START)}
 
 
+def _network():
+    """The calling thread's network namespace; None on a system without namespaces."""
+    link = Path("/proc/thread-self/ns/net")
+    return link.readlink() if link.is_symlink() else None
+
+
 _AT_START = _read_at_start(os.environ)
+_NETWORK_AT_START = _network()
 
 
 class _Forked(subprocess.Popen):
