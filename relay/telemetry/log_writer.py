@@ -35,7 +35,10 @@ class LogWriter:
         os.register_at_fork(after_in_child=self.reset)
 
     def reset(self) -> None:
-        """Start again with a new lock and no buffered lines. The next line starts a new thread."""
+        """Start again with a new lock and no buffered lines. The next line starts a new thread.
+
+        Call this only after a fork or just before the process exits, because the old thread is not stopped.
+        """
         self._changed = threading.Condition()
         self._lines: deque[bytes] = deque()
         self._bytes = self._written = self._accepted = self._unreported = 0
