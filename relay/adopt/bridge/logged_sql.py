@@ -82,7 +82,7 @@ def statement_in(source: str) -> str:
         text = text[: next((end for end in ends if _LOG_TAIL.match(text, end)), None)]
     text = on_one_line(text).removesuffix(";")
     if not is_one_expression(text):
-        raise UsageError("expected SQL with matching quotes and parentheses")
+        raise UsageError("expected SQL with matching quotes, parentheses and /* */")
     return text
 
 

@@ -13,6 +13,7 @@ from relay.adopt.libraries.sql_text import (
     code_tokens,
     conjunction,
     is_one_expression,
+    keyword_of,
     name_of,
     names_in,
     on_one_line,
@@ -189,7 +190,7 @@ def _selects_all_of(name: str, query: str) -> bool:
 def _without_from(assignments_text: str) -> str:
     """Remove the FROM clause after a list of assignments."""
     for previous, token in pairwise(top_level_tokens(assignments_text)):
-        if token[0].lower() == "from" and previous[0].lower() != "distinct":
+        if keyword_of(token) == "from" and keyword_of(previous) != "distinct":
             return assignments_text[: token.start()].strip()
     return assignments_text
 
@@ -249,7 +250,7 @@ def assignments(source: str, example: str) -> list[tuple[str, str]]:
     for _, text in split_at(on_one_line(source).removesuffix(";"), ","):
         name, _, value = map(str.strip, text.partition("="))
         if not (name_of(name) and is_one_expression(value)):
-            raise UsageError(f"expected NAME = SQL with matching quotes and parentheses, as in: {example}")
+            raise UsageError(f"expected NAME = SQL with matching quotes, parentheses and /* */, as in: {example}")
         pairs.append((str(name_of(name)), value))
     return pairs
 

@@ -4,13 +4,27 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from itertools import pairwise
 from typing import Final, NamedTuple
 
 _TOKEN: Final = re.compile(
-    r"""[Ee]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|(\$\w*\$).*?\1|--[^\r\n]*|/\*.*?\*/|\w+|\S""", re.DOTALL
+    r"""[Ee]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|(\$\w*\$).*?\1|--[^\r\n]*|/\*|\w+|\S""", re.DOTALL
 )
-"""A string in one of its three forms, a quoted name, a comment, a word, or any other character."""
+"""A string in one of its three forms, a quoted name, a line comment, the start of a block comment, a word, or any other
+character.
+"""
+_COMMENT_DELIMITER: Final = re.compile(r"/\*|\*/")
+_WHOLE_SPAN: Final = re.compile(r".*", re.DOTALL)
+_UNCLOSED_COMMENT: Final = "/*"
+RESERVED_WORDS: Final = frozenset(
+    "all analyse analyze and any array as asc asymmetric authorization binary both case cast check collate collation "  # noqa: SIM905
+    "column concurrently constraint create cross current_catalog current_date current_role current_schema "
+    "current_time current_timestamp current_user default deferrable desc distinct do else end except false fetch for "
+    "foreign freeze from full grant group having ilike in initially inner intersect into is isnull join lateral "
+    "leading left like limit localtime localtimestamp natural not notnull null offset on only or order outer overlaps "
+    "placing primary references returning right select session_user similar some symmetric system_user table "
+    "tablesample then to trailing true union unique user using variadic verbose when where window with".split()
+)
+"""The words that name a column only in quotes or after a dot."""
 
 
 class Reference(NamedTuple):
@@ -26,9 +40,43 @@ class Reference(NamedTuple):
     """The three tokens after it."""
 
 
+def _matches(source: str) -> Iterator[re.Match[str]]:
+    """Yield the tokens and comments of SQL. A comment that is never closed gives the last token, `/*`."""
+    position = 0
+    while match := _TOKEN.search(source, position):
+        if match[0] == "/*":
+            comment = _block_comment(source, match.start())
+            if comment is None:
+                yield match
+                return
+            match = comment
+        yield match
+        position = match.end()
+
+
+def _block_comment(source: str, start: int) -> re.Match[str] | None:
+    """Return the comment that opens at `start`, with the comments nested in it; None if it is never closed."""
+    depth = 0
+    for delimiter in _COMMENT_DELIMITER.finditer(source, start):
+        depth += 1 if delimiter[0] == "/*" else -1
+        if not depth:
+            return _WHOLE_SPAN.match(source, start, delimiter.end())
+    return None
+
+
+def _is_comment(token: str) -> bool:
+    return token.startswith(("--", "/*")) and token != _UNCLOSED_COMMENT
+
+
+def keyword_of(token: re.Match[str]) -> str:
+    """Return a keyword or a sign in lower case; an empty text for a name after a dot, as in `t.end`."""
+    is_qualified = token.string.endswith(".", 0, token.start()) and name_of(token[0]) is not None
+    return "" if is_qualified else token[0].lower()
+
+
 def code_matches(source: str) -> list[re.Match[str]]:
     """Return the tokens of SQL with their positions, without its comments and white space."""
-    return [match for match in _TOKEN.finditer(source) if not match[0].startswith(("--", "/*"))]
+    return [match for match in _matches(source) if not _is_comment(match[0])]
 
 
 def code_tokens(source: str) -> list[str]:
@@ -118,9 +166,13 @@ def on_one_line(source: str) -> str:
 
 def without_qualifier(source: str, name: str, replacement: str = "") -> str:
     """Remove the table name or alias `name` from the column references in SQL text, or put `replacement` there."""
-    for token, dot in reversed(list(pairwise(_TOKEN.finditer(source)))):
-        if dot[0] == "." and name_of(token[0]) == name:
-            source = source[: token.start()] + replacement + source[dot.end() :]
+    tokens = code_matches(source)
+    for qualifier, dot, column in reversed(list(zip(tokens, tokens[1:], tokens[2:], strict=False))):
+        if dot[0] == "." and name_of(qualifier[0]) == name:
+            rest = source[dot.end() :]
+            if not replacement and column[0].lower() in RESERVED_WORDS:
+                rest = f'"{column[0].lower()}"{source[column.end() :]}'
+            source = source[: qualifier.start()] + replacement + rest
     return source
 
 
@@ -145,7 +197,7 @@ def split_at(source: str, *separators: str) -> list[tuple[str, str]]:
     separator = ""
     start = 0
     for match in top_level_tokens(source):
-        if match[0].lower() in separators:
+        if keyword_of(match) in separators:
             parts.append((separator, source[start : match.start()].strip()))
             separator = match[0].lower()
             start = match.end()
@@ -154,14 +206,15 @@ def split_at(source: str, *separators: str) -> list[tuple[str, str]]:
 
 def top_level_tokens(source: str) -> Iterator[re.Match[str]]:
     """Yield the tokens outside all parentheses, brackets and CASE expressions, and the tokens that close those."""
-    depth = 0
-    for match in _TOKEN.finditer(source):
-        word = match[0].lower()
+    openers: list[str] = []
+    for match in _matches(source):
+        word = keyword_of(match)
+        ends_case = word == "end" and openers[-1:] == ["case"]
         if word in ("(", "[", "case"):
-            depth += 1
-        elif word in (")", "]", "end"):
-            depth -= 1
-        if not depth:
+            openers.append(word)
+        elif openers and (word in (")", "]") or ends_case):
+            openers.pop()
+        if not openers:
             yield match
 
 
@@ -178,7 +231,7 @@ def conjuncts(source: str) -> list[str]:
     start = 0
     in_between = False
     for match in top_level_tokens(source):
-        word = match[0].lower()
+        word = keyword_of(match)
         if word not in ("and", "or", "between"):
             continue
         if word == "or":
@@ -225,7 +278,7 @@ def comparisons_in(source: str) -> list[str]:
 def is_one_expression(source: str) -> bool:
     """Return whether SQL text stays inside parentheses that are put around it. Its syntax is not checked further."""
     tokens = code_tokens(source)
-    if not tokens or any(lexeme in (";", "'", '"') for lexeme in tokens):
+    if not tokens or any(lexeme in (";", "'", '"', _UNCLOSED_COMMENT) for lexeme in tokens):
         return False
     depths = depths_after(tokens)
     return min(depths) >= 0 and depths[-1] == 0

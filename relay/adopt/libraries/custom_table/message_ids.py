@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Self
 
-from relay.adopt.libraries.sql_text import code_matches, is_one_expression
+from relay.adopt.libraries.sql_text import is_one_expression, split_at
 
 MARK: Final = "/* move in SQL */"
 """The end of a `message_id` that selects the SQL path. Earlier releases would refuse a new key."""
@@ -35,10 +35,12 @@ class RowHash(NamedTuple):
         """Return the row hash whose `sql` is exactly this text; None if there is none."""
         if not sql.startswith(_HASH_START):
             return None
-        first_time, *others = _terms(sql.removeprefix(_HASH_START).removesuffix(_HASH_END))
+        values = sql.removeprefix(_HASH_START).removesuffix(_HASH_END)
+        first_time, *others = (value for _, value in split_at(values, ","))
         if not all(map(is_one_expression, [first_time, *others])):
             return None
-        times = _terms(first_time.removeprefix("coalesce(").removesuffix(")"))[:-1]
+        arguments = first_time.removeprefix("coalesce(").removesuffix(")")
+        times = [time for _, time in split_at(arguments, ",")[:-1]]
         row_hash = cls(times, others[len(times[1:]) :])
         return row_hash if row_hash.sql == sql else None
 
@@ -47,21 +49,6 @@ class RowHash(NamedTuple):
         # In a row without any timestamp, the server's start time takes their place.
         first_time = f"coalesce({', '.join(self.times)}, {_SERVER_START})" if self.times else _SERVER_START
         return _HASH_START + ", ".join([first_time, *self.times[1:], *self.contents]) + _HASH_END
-
-
-def _terms(sql: str) -> list[str]:
-    """Split SQL at the commas outside its brackets. `split_at` would mistake a column named `end` for a bracket."""
-    terms = []
-    start = depth = 0
-    for token in code_matches(sql):
-        if token[0] in ("(", "["):
-            depth += 1
-        elif token[0] in (")", "]"):
-            depth -= 1
-        elif token[0] == "," and depth == 0:
-            terms.append(sql[start : token.start()].strip())
-            start = token.end()
-    return [*terms, sql[start:].strip()]
 
 
 def has_mark(sql: str) -> bool:

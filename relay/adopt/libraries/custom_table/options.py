@@ -218,7 +218,9 @@ class TableOptions(LibraryOptions):
         """Raise `BadOption` if the settings conflict with each other."""
         for key, source in self.sources():
             if isinstance(source, Expression) and not is_one_expression(source.sql):
-                raise BadOption(key, "one SQL expression, with matching quotes and parentheses, and no semicolon")
+                raise BadOption(
+                    key, "one SQL expression, with matching quotes, parentheses and /* */, and no semicolon"
+                )
         if not self.id_parts:
             raise BadOption("id", "at least one column")
         if (self.kind is None) == (self.kind_is is None):

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from relay.adopt.inventory import abandoned, backlog
+from relay.adopt.libraries.sql_text import RESERVED_WORDS
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.facts import Facts
@@ -45,6 +46,19 @@ def test_a_limit_of_zero_allows_a_first_attempt_and_exhausted_rows_are_counted(
         counted,
         counted,
     )
+
+
+def test_a_condition_may_have_a_column_named_end_and_a_nested_comment(team, sidekiq, redis_client):
+    create(team, 'add "end" int', '"end" = id')
+    query = "select * from jobs j where (j.end < 3 /* a /* b */ or true */ or j.end is null) and j.finished_at is null"
+    assert team.init(*sidekiq, "--where", query)[0] == 0
+    assert sent(team, redis_client) == [1, 2, *range(11, 21)]
+
+
+@every_postgres
+def test_the_reader_knows_every_word_that_cannot_name_a_column(team):
+    words = team.sql("select word from pg_get_keywords() where catcode in ('R', 'T')")
+    assert {word for (word,) in words} <= RESERVED_WORDS
 
 
 CONTRADICTIONS = {
