@@ -13,16 +13,14 @@ PostgreSQL: the relay alone decides what happens next. To write one:
 from __future__ import annotations
 
 import json
-import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Generic, NamedTuple
 from uuid import UUID, uuid4
 
 from typing_extensions import TypeVar
 
-from sinks.basics.deprecation import moved
 from sinks.contract.options import BadClient as BadClient
 from sinks.contract.options import BadOption as BadOption
 from sinks.contract.options import MissingExtra as MissingExtra
@@ -33,7 +31,6 @@ from sinks.contract.outcomes import LONGEST_TRACEBACK as LONGEST_TRACEBACK
 from sinks.contract.outcomes import ClaimRevoked as ClaimRevoked
 from sinks.contract.outcomes import Defer as Defer
 from sinks.contract.outcomes import Delivered as Delivered
-from sinks.contract.outcomes import Hold as Hold
 from sinks.contract.outcomes import Outcome as Outcome
 from sinks.contract.outcomes import Reject as Reject
 from sinks.contract.outcomes import Retry as Retry
@@ -41,9 +38,6 @@ from sinks.contract.outcomes import SinkUnavailable as SinkUnavailable
 from sinks.contract.outcomes import Traced as Traced
 from sinks.contract.outcomes import Unsendable as Unsendable
 from sinks.receipts import Receipts
-
-if not TYPE_CHECKING:  # If a type checker saw `__getattr__`, it would accept every misspelled name.
-    __getattr__ = moved(__name__, {"never_lost": "sinks.base:never", "never_stopping": "sinks.base:never"})
 
 SHADOW = "relay.shadow"
 """The name of the header that marks a shadow copy, which no consumer may run.
@@ -115,7 +109,7 @@ class Cancellation:
 NEVER = Cancellation()
 
 
-@dataclass(frozen=True, slots=True, init=False)
+@dataclass(frozen=True, slots=True)
 class Batch:
     """The messages of one claim, in id order."""
 
@@ -140,37 +134,6 @@ class Batch:
     withheld: frozenset[int] = frozenset()
     """Ids of messages that are in the claim but not in this batch. If the claim is lost, they too get its token as a
     prior token, so a fenced sink must record that it did not send them."""
-
-    def __init__(
-        self,
-        token: UUID,
-        messages: Sequence[Message],
-        claimed_us: int,
-        settled: Sequence[UUID] = (),
-        withdrawn: frozenset[int] = frozenset(),
-        cancellation: Cancellation = NEVER,
-        receipts: Receipts | None = None,
-        withheld: frozenset[int] = frozenset(),
-        *,
-        lost: Callable[[], bool] | None = None,
-        stopping: Callable[[], bool] | None = None,
-    ) -> None:
-        """The arguments are the fields.
-
-        `lost` and `stopping` are the deprecated form of `cancellation`. Functions passed as the fifth and sixth
-        positional arguments are treated as `lost` and `stopping`.
-        """
-        if callable(withdrawn):
-            lost, withdrawn = withdrawn, frozenset()
-        if callable(cancellation):
-            stopping, cancellation = cancellation, NEVER
-        if lost or stopping:
-            text = "Batch(lost=…, stopping=…) is deprecated: use cancellation=Cancellation(lost, stopping)"
-            warnings.warn(text, DeprecationWarning, stacklevel=2)
-            cancellation = Cancellation(lost or cancellation.lost, stopping or cancellation.stopping)
-        values = (token, messages, claimed_us, settled, withdrawn, cancellation, receipts, withheld)
-        for batch_field, value in zip(fields(self), values, strict=True):
-            object.__setattr__(self, batch_field.name, value)
 
     def lost(self) -> bool:
         """Return True once another relay may own the messages. A sink that sends in several steps checks this before
@@ -204,31 +167,6 @@ class SinkConfig(Generic[OptionsT_co]):
     """Options for the broker's client library, passed on unchanged."""
 
 
-def _alias_schedule_ahead(sink_class: type) -> None:
-    """Make `schedule_ahead_s` and its former name `hand_over_s` do the same on a sink class that overrides only one.
-
-    The method is copied, since forwarding both ways would recurse when an override calls `super()`.
-    """
-    new_name = "schedule_ahead_s"
-    old_name = "hand_over_s"
-    namespace = next(vars(base) for base in sink_class.__mro__ if new_name in vars(base) or old_name in vars(base))
-    if old_name not in namespace:
-        setattr(sink_class, old_name, namespace[new_name])
-    elif new_name not in namespace:
-        is_method = callable(getattr(sink_class, old_name))
-        setattr(sink_class, new_name, namespace[old_name] if is_method else classmethod(_schedule_ahead_from_number))
-
-
-def _schedule_ahead_from_number(sink_class: Any, options: Any) -> int | None:
-    """Implement `schedule_ahead_s` for a class with the deprecated attribute `hand_over_s = SECONDS`, and warn.
-
-    Returns that number, or None if the sink's option `schedule` is absent or "relay".
-    """
-    text = f"{sink_class.__qualname__}.hand_over_s as a number is deprecated: use the class method schedule_ahead_s"
-    warnings.warn(text, DeprecationWarning, stacklevel=2)
-    return sink_class.hand_over_s if getattr(options, "schedule", "relay") != "relay" else None
-
-
 class Sink(ABC, Generic[OptionsT_co]):
     """The base class of sinks. An instance is used by one thread, so a sink with four workers has four instances.
 
@@ -249,12 +187,6 @@ class Sink(ABC, Generic[OptionsT_co]):
     """
     shadows: ClassVar[bool] = False
     """True if the sink can send shadow copies to separate `-shadow` destinations; see `sinks.wire.destination_of`."""
-    secrets_interval_s: ClassVar[float | None] = None
-    """This attribute has no effect. The relay replaces every sink whose `${file:…}` secrets have changed."""
-
-    def __init_subclass__(cls, **kwargs: Any) -> None:
-        super().__init_subclass__(**kwargs)
-        _alias_schedule_ahead(cls)
 
     def __init__(self, config: SinkConfig[OptionsT_co]) -> None:
         self.config = config
@@ -266,11 +198,6 @@ class Sink(ABC, Generic[OptionsT_co]):
         The header `relay.at` of such a message holds its due time, in seconds since 1970. With None, the relay keeps
         scheduled messages until they are due.
         """
-        return None
-
-    @classmethod
-    def hand_over_s(cls, options: Any) -> int | None:
-        """The former name of `schedule_ahead_s`. A subclass may override either; the other then does the same."""
         return None
 
     @classmethod

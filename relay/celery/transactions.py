@@ -14,7 +14,6 @@ from typing import Any, Final
 from relay.celery import waiting
 from relay.celery.bypasses import log
 from relay.celery.databases import database_of, is_alias, uses_django
-from relay.celery.failures import Unreachable as Unreachable  # noqa: PLC0414 - applications may catch it by this name
 from relay.celery.joined import DjangoTasks, PsycopgTasks, Tasks, is_in_transaction, watch_for_end
 from relay.celery.pool import in_pool
 from relay.celery.sends import Send, send_standalone, timeout_of

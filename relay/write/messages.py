@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Final, Literal, NamedTuple, Self, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 from uuid import UUID
 
 from relay.errors import InvalidMessage
@@ -21,48 +20,9 @@ BATCH_CHARACTERS: Final = 32 * 2**20
 """The total length of payloads, headers and keys after which a new statement begins. PostgreSQL's limit is 1 GiB."""
 
 
-class _FormerTuple:
-    """The deprecated named-tuple interface of `Event` and `Job`. It covers only the fields listed in `_fields`."""
-
-    __slots__ = ()
-    _fields: ClassVar[tuple[str, ...]]
-
-    def __new__(cls, *args: Any, **_: Any) -> Self:
-        if args:
-            _deprecated(f"{cls.__name__}() with arguments by position", "name them")
-        return super().__new__(cls)
-
-    def __iter__(self) -> Iterator[Any]:
-        _deprecated(f"{type(self).__name__} as a tuple", "use its fields")
-        return (getattr(self, name) for name in self._fields)
-
-    def __getitem__(self, index: int | slice) -> Any:
-        return tuple(self)[index]
-
-    def __len__(self) -> int:
-        return len(self._fields)
-
-    def _asdict(self) -> dict[str, Any]:
-        return dict(zip(self._fields, self, strict=True))
-
-    def _replace(self, **changes: Any) -> Self:
-        _deprecated(f"{type(self).__name__}._replace", "use dataclasses.replace")
-        return replace(self, **changes)  # type: ignore[type-var]
-
-    @classmethod
-    def _make(cls, values: Iterable[Any]) -> Self:
-        return cls(*values)
-
-
-def _deprecated(usage: str, remedy: str) -> None:
-    warnings.warn(f"{usage} is deprecated: {remedy}", DeprecationWarning, stacklevel=3)
-
-
 @dataclass(frozen=True, slots=True)
-class Event(_FormerTuple):
+class Event:
     """One message of `publish_many`; the fields are the arguments of `publish`."""
-
-    _fields = ("kind", "payload", "key", "headers", "message_id", "sink")
 
     kind: str
     payload: Any
@@ -80,10 +40,8 @@ class Event(_FormerTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Job(_FormerTuple):
+class Job:
     """One message of `enqueue_many`; the fields are the arguments of `enqueue`."""
-
-    _fields = ("kind", "args", "run_at", "max_attempts", "dedupe_key", "headers", "key", "sink")
 
     kind: str
     args: Any

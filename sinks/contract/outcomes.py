@@ -69,9 +69,6 @@ class Defer:
     """The topic, queue or stream that is unavailable; None if it is the whole broker."""
 
 
-Hold = Defer
-"""The former name of `Defer`."""
-
 Outcome = Delivered | Retry | Reject | Defer
 
 DELIVERED = Delivered()

@@ -2,9 +2,3 @@
 
 Start at `sink.py`. `records.py` maps a message to a record.
 """
-
-from sinks.basics.deprecation import moved
-
-__getattr__ = moved(
-    __name__, {"KafkaSink": "sinks.kafka.sink:KafkaSink", "KafkaOptions": "sinks.kafka.options:KafkaOptions"}
-)

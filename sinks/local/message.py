@@ -69,10 +69,6 @@ class Defer(Exception):
         self.reason = reason
 
 
-Hold = Defer
-"""The former name of `Defer`."""
-
-
 class JobFailure(Exception):
     """A failure that the relay has found, such as arguments that do not fit. Its text never quotes the payload."""
 

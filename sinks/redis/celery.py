@@ -11,7 +11,6 @@ from typing import Annotated, Final
 from pydantic import field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, Unsendable
-from sinks.basics.deprecation import moved
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk, pairs
 from sinks.redis.doctor import Write
@@ -28,10 +27,6 @@ from sinks.shared.preview import Preview, Previewed, task_preview
 from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import destination_of, quoted
-
-__getattr__ = moved(
-    __name__, {name: f"sinks.shared.envelopes.celery:{name}" for name in ("TaskHeaders", "CeleryHeader")}
-)
 
 EXPECTED_QUEUE: Final = (
     "a queue's name without control characters, which is no key of Celery (unacked, _kombu.…, celery-task-meta-…), of "

@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from sinks.basics.deprecation import moved
 from sinks.shared.aws.client import AwsClient
 from sinks.shared.aws.errors import NotSent
 from sinks.shared.aws.options import LARGEST
 from sinks.sqs.options import names_of, region_mismatch
-
-if not TYPE_CHECKING:
-    _MOVED = {"Queue": "Destination", "QUEUE_TTL_S": "LOOKUP_TTL_S", "IDLE_S": "IDLE_S"}
-    __getattr__ = moved(__name__, {name: f"sinks.shared.aws.client:{new_name}" for name, new_name in _MOVED.items()})
 
 _COUNTS = (
     "ApproximateNumberOfMessages",
@@ -37,7 +32,6 @@ class SqsClient(AwsClient):
     """One SQS sink's boto3 clients."""
 
     service = "sqs"
-    queue = AwsClient.destination
 
     def counts(self, name: str) -> QueueCounts:
         """Return the approximate numbers of a queue's messages. Raises `AwsError`."""

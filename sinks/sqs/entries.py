@@ -4,20 +4,14 @@ from __future__ import annotations
 
 import math
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sinks.base import Message, SinkConfig, Unsendable
-from sinks.basics.deprecation import moved
 from sinks.shared.aws import entries
 from sinks.shared.aws.options import region_of
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue, region_mismatch
 from sinks.template import TemplateError
 from sinks.wire import DUE_AT, destination_of, due_at
-
-if not TYPE_CHECKING:
-    _MOVED = "PACKED ENCODING ILLEGAL OWN_GROUP NotYet Entry legal_group add_headers"
-    _NEW_LOCATIONS = {name: f"sinks.shared.aws.entries:{name}" for name in _MOVED.split()}
-    __getattr__ = moved(__name__, _NEW_LOCATIONS | {"MAX_ATTRIBUTES": "sinks.shared.aws.attributes:MAX_ATTRIBUTES"})
 
 LONGEST_DELAY_S: Final = 900
 """The largest `DelaySeconds`, from botocore's service model."""
@@ -51,8 +45,6 @@ class EntryMaker(entries.EntryMaker):
         if not is_queue(queue):
             raise Unsendable(f"queue: {self._queue.refusal(queue, QUEUE_FORMS)}")
         return self._in_region(queue)
-
-    queue_of = destination_of
 
     def _in_region(self, queue: str) -> str:
         """Return `queue`. Raises `Unsendable` if it is the URL or ARN of a queue outside the sink's region."""

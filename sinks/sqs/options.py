@@ -6,23 +6,18 @@ import os
 import re
 import string
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
 from urllib.parse import urlsplit
 
 from pydantic import BeforeValidator, ValidationInfo, field_validator, model_validator
 
 from sinks.base import BadOption, SinkConfig
-from sinks.basics.deprecation import moved
 from sinks.shared.aws.options import AwsOptions, partition_of, region_of
 from sinks.shared.envelopes.celery_client import ContentTypes
 from sinks.shared.envelopes.cloudevents import check_structured
 from sinks.shared.envelopes.kombu import CHOSEN_BY_TASK
 from sinks.shared.names import NAMING_KEYS, NamingOptions
 from sinks.template import Template
-
-if not TYPE_CHECKING:
-    _MOVED = ("boto_config", "check_options", "client_options", "sending_config")
-    __getattr__ = moved(__name__, {name: f"sinks.shared.aws.options:{name}" for name in ("LARGEST", *_MOVED)})
 
 QUEUE_FORMS: Final = (
     "a queue's name (1 to 80 letters, digits, hyphens and underscores, optionally ending in .fifo), its URL, or its ARN"

@@ -58,11 +58,6 @@ class Destination(NamedTuple):
     until: float
     """The monotonic time at which this cache entry expires."""
 
-    @property
-    def url(self) -> str:
-        """The former name of `address`."""
-        return self.address
-
 
 class AwsClient(ABC):
     """One sink's boto3 clients, and a cache of destinations. Any thread may use them.

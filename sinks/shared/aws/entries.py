@@ -12,10 +12,9 @@ import hashlib
 import re
 from abc import ABC, abstractmethod
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 from sinks.base import Message, Retry, SinkConfig, Unsendable
-from sinks.basics.deprecation import moved
 from sinks.basics.events import Events
 from sinks.references import REFERENCE, reference_of
 from sinks.shared.aws.attributes import ENCODING, ILLEGAL, PACKED, STORED_SIZE, add_headers, data_type
@@ -23,9 +22,6 @@ from sinks.shared.aws.options import AwsOptions
 from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, TRACE, structured
 from sinks.template import Template, TemplateError
 from sinks.wire import json_text, replay_of, rfc3339, uuid_bytes
-
-if not TYPE_CHECKING:
-    __getattr__ = moved(__name__, {"MAX_ATTRIBUTES": "sinks.shared.aws.attributes:MAX_ATTRIBUTES"})
 
 log = Events("sinks.aws")
 
@@ -66,11 +62,6 @@ class Entry(NamedTuple):
     """Bytes, as SQS counts them: body, and names, types and values of the attributes."""
     fields: dict[str, Any]
     """The entry's fields as the API names them, without `Id`."""
-
-    @property
-    def queue(self) -> str:
-        """The former name of `destination`."""
-        return self.destination
 
 
 class EntryMaker(ABC):

@@ -41,7 +41,7 @@ def attributes(one: Message) -> dict[str, str]:
 
 def taken_by_aws(made: Entry) -> bool:
     """Whether the stub that is as strict as AWS would take it."""
-    call = Call("SendMessageBatch", {"QueueUrl": made.queue, "Entries": [{"Id": "0", **made.fields}]}, {}, 0)
+    call = Call("SendMessageBatch", {"QueueUrl": made.destination, "Entries": [{"Id": "0", **made.fields}]}, {}, 0)
     return refusal(call, 2**20) is None
 
 
@@ -203,7 +203,7 @@ def test_queue_template_without_its_header_is_unfit() -> None:
 
 @pytest.mark.parametrize("name", ["orders", "x" * 75 + ".fifo", "https://sqs.eu-central-1.amazonaws.com/1/orders"])
 def test_queue_by_name_or_url(name: str) -> None:
-    assert entry(message(1), name).queue == name
+    assert entry(message(1), name).destination == name
 
 
 def at(seconds: float) -> Message:

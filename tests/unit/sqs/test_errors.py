@@ -6,7 +6,6 @@ import pytest
 
 from sinks.base import Defer, Outcome, Reject, Retry
 from sinks.shared.aws.errors import Cause, Refused, deferral, describe, outcome_of_entry, refused_alone
-from sinks.sqs import client
 
 ANY_STATUS = [400, 403, 404, 500, 503]
 
@@ -109,9 +108,3 @@ def test_content_refused_alone() -> None:
 
 def test_reason_is_one_line_of_bounded_length() -> None:
     assert describe("", "a\n b", "c" * 1000) == "a b: " + "c" * 295
-
-
-def test_attributes_keep_their_former_names():
-    with pytest.deprecated_call():
-        queue = client.Queue("https://sqs/1/a", 1024, 0.0)
-    assert queue.url == "https://sqs/1/a"
