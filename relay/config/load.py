@@ -267,7 +267,10 @@ def _read_sink(sources: Sources, name: str, *, brokers: bool = True, stored: boo
     if issubclass(sink_class, Consumable):
         defaults = {**defaults, "for_handlers": is_consumed(sources, name)}
     values = {**dict(keys), **{key: value for key, value in defaults.items() if key not in keys.model_fields_set}}
-    sources.deprecate(path, {**keys.ignored_keys(), **(options.ignored_keys() if options else {})})
+    # These are only warnings, because a variable may turn on the setting that they depend on in another environment.
+    ignored_keys = {**keys.ignored_keys(), **(options.ignored_keys() if options else {})}
+    for key, warning in ignored_keys.items():
+        sources.warn((*path, key), warning)
     if keys.order != "key":
         # With one worker, an unordered sink sends its backlog roughly in id order. Overlapping batches would lose that
         # order, so `overlap` stays off unless the user sets it.
@@ -301,6 +304,4 @@ def _read_route(sources: Sources, index: int) -> Route | None:
     sinks = sources.at("sinks") or ()
     if isinstance(sink, str) and sink not in sinks:
         sources.problem((*path, "sink"), f"a configured sink ({nearest(sink, sinks)})")
-    route = build(sources, Route, path)
-    sources.deprecate(path, route.ignored_keys() if route else {})
-    return route
+    return build(sources, Route, path)

@@ -9,7 +9,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, ClassVar, Final, Literal
 
 from pydantic import AfterValidator, ConfigDict, Field, SerializeAsAny, ValidationInfo, field_validator
 
@@ -332,8 +332,8 @@ class Route(Frozen):
     Each message falls into one of 100 buckets. The route takes the buckets from the first number up to, but not
     including, the second.
     """
-    shadow: bool = False
-    """This setting has no effect, and is accepted for the configurations of earlier releases."""
+    shadow: ClassVar[bool] = False
+    """The value of the column `relay.routes.shadow`. It is not a setting."""
 
     @field_validator("share")
     @classmethod
@@ -341,11 +341,6 @@ class Route(Frozen):
         if share[0] >= share[1]:
             raise ValueError("two rising numbers from 0 to 100, such as [0, 50]")
         return share
-
-    def ignored_keys(self) -> Mapping[str, str]:
-        """Return a warning, by key, for each key that is set but has no effect."""
-        warning = "it has no effect, so these messages are delivered like all others: remove it"
-        return {"shadow": warning} if self.shadow else {}
 
 
 class BaseSettings(Frozen):

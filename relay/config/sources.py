@@ -233,11 +233,6 @@ class Sources:
     def _problem_line(self, path: KeyPath, expected: str, got: str) -> str:
         return " ".join(f"{self._error_origin(path)}: {spell(path)}: expected {expected}, got {got}".splitlines())
 
-    def deprecate(self, path: KeyPath, keys: Mapping[str, str]) -> None:
-        """Record a deprecation warning for keys of the table at `path`. `keys` maps each key to its warning."""
-        for key, text in keys.items():
-            self.warn((*path, key), f"deprecated: {text}")
-
     def warn(self, path: KeyPath, text: str) -> None:
         """Append the line `ORIGIN: KEY: TEXT` to `warnings`."""
         self.warnings.append(f"{self._error_origin(path)}: {spell(path)}: {text}")

@@ -290,7 +290,7 @@ class Service:
         context = self._context
         log.info("relay started", code="relay_started", worker=context.relay_name)
         for warning in context.settings.sources.warnings:
-            log.warning("configuration has a deprecated or doubtful key", code="config_deprecated", reason=warning)
+            log.warning("configuration has a doubtful key", code="config_deprecated", reason=warning)
         if not self._parent_link:
             for finding in examine_jobs(context.settings, with_project=False):
                 log.warning(

@@ -14,7 +14,6 @@ from pydantic_core import PydanticKnownError
 from sinks.base import BadClient, BadOption, SinkConfig, SinkOptions
 from sinks.basics.start_folder import START_FOLDER
 from sinks.http.url import UrlTemplate
-from sinks.quantities import Seconds
 from sinks.shared.envelopes.cloudevents import Source
 from sinks.template import Template
 
@@ -138,8 +137,6 @@ class HttpOptions(RequestOptions):
     """The template of the name by which a message chooses one of `endpoints`."""
     in_flight: Annotated[int, Field(ge=1, le=256)] = 16
     """The maximum number of concurrent requests from a worker to one endpoint."""
-    slow_after: Annotated[Seconds, Field(gt=0)] = 1.0
-    """This setting has no effect. It is accepted so that configurations of earlier releases stay valid."""
     dead_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = (413, 414, 431)
     """The status codes that make a message dead at once. Add 422 if your receiver refuses a message with it."""
     gone: Literal["wait", "disable"] = "wait"

@@ -59,10 +59,10 @@ def test_every_configuration_that_we_show_is_accepted():
         'lease = "1h 30m"\nhistory = "P7D"\nsend_timeout = 2.5\nbatch_bytes = "1.5 MB"\nrate = "30 per minute"',
         'order = "Key"\nstrict = "yes"\nbatch_messages = "1,000"\n[log]\nlevel = "WARN"',
         'workers = "${N}"\nlease = "${N}m"\nbatch_bytes = "${N}MiB"\norder = "${ORDER}"\nkeep = "${YES}"',
-        '[[routes]]\nkind = "*"\nsink = "orders"\nshadow = true\nshare = [0, "${N}"]',
+        '[[routes]]\nkind = "*"\nsink = "orders"\nshare = [0, "${N}"]',
         '[sinks.b]\ntype = "${TYPE}"\nkeep = false',
         '[sinks.b]\ntype = "Redis_Stream"\nurl = "redis://127.0.0.1:1"',
-        '[sinks.b]\ntype = "http"\nurl = "http://127.0.0.1:1"\nslow_after = "2s"\nsigning_secrets = "${SECRET}"',
+        '[sinks.b]\ntype = "http"\nurl = "http://127.0.0.1:1"\nsigning_secrets = "${SECRET}"',
         '[dashboard]\nsecret = "${SECRET}"',
     ],
 )

@@ -40,7 +40,7 @@ def test_one_endpoint_delays_no_other(relay_database_url, tmp_path, receiver, fa
     with run_receiver() as bad:
         # It hangs for as long as the test wants: no time-out comes to the rescue.
         bad.answer = (lambda request: bad.ended.wait() and 204) if fault == "hangs" else lambda request: fault
-        keys = {"endpoints": {"bad": {"url": bad.url}, "good": {"url": receiver.url}}, "slow_after": "100ms"}
+        keys = {"endpoints": {"bad": {"url": bad.url}, "good": {"url": receiver.url}}}
         with running(relay_database_url, tmp_path, send_timeout="1h", lease="2h", **keys) as (write, log):
             for number in range(1, 6):
                 write("bad", 20)

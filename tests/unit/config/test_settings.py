@@ -72,7 +72,6 @@ def test_every_key(tmp_path: Path) -> None:
         kind = "Send*"
         sink = "orders"
         share = [0, 50]
-        shadow = false
         """,
     )
     assert (result.database.notify, result.database.timeout) == (False, 0.5)
@@ -158,4 +157,4 @@ def test_the_starter_file_shows_every_common_key_with_its_default(tmp_path: Path
     assert {key for sink in written["sinks"].values() for key in sink} >= set(SinkKeys.model_fields)
     assert set(written["database"]) == set(DatabaseSettings.model_fields)
     assert set(written["log"]) == set(LogSettings.model_fields)
-    assert set(written["routes"][1]) | {"shadow"} == set(Route.model_fields)
+    assert set(written["routes"][1]) == set(Route.model_fields)

@@ -8,6 +8,7 @@ import pytest
 
 from relay.config.load import load, reload_stored
 from relay.errors import ConfigError
+from tests.harness.cli import call
 from tests.unit.configured import DATABASE, MEMORY, plug_in, problems, settings, write
 
 
@@ -16,10 +17,30 @@ def test_what_counts_for_order_only(tmp_path: Path, line: str) -> None:
     """An operator who wrote it relies on it. The default is harmless, so that a file may hold every key."""
     name = line.partition(" = ")[0]
     (warning,) = settings(tmp_path, MEMORY + line).sources.warnings
-    assert f'sinks.orders.{name}: deprecated: it has no effect without order = "key"' in warning
+    assert f'sinks.orders.{name}: it has no effect without order = "key"' in warning
     assert settings(tmp_path, MEMORY + f'order = "key"\n{line}').sources.warnings == []
     defaults = 'order = "none"\nshards = 64\nstrict = false\nafter_dead = "skip"'
     assert settings(tmp_path, MEMORY + defaults).sources.warnings == []
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        ('type = "memory"\nshards = 8', "shards"),
+        ('type = "memory"\nstrict = true', "strict"),
+        ('type = "memory"\nafter_dead = "block"', "after_dead"),
+        ('type = "kafka"\nclaims_topic = "c"\nclient = {"bootstrap.servers" = "127.0.0.1:1"}', "claims_topic"),
+    ],
+)
+def test_a_key_without_an_effect_is_a_warning(tmp_path, capsys, text, key):
+    file = write(tmp_path, f'[database]\nurl = "postgresql://relay@db/app"\n[sinks.a]\n{text}')
+    assert call("--config", str(file), "config", "check") == 0
+    output = capsys.readouterr()
+    assert output.out == "ok\n"
+    (warning,) = output.err.splitlines()
+    assert warning.startswith(f"Warning: {file}: sinks.a.{key}: ")
+    sink = load(file, {}).sinks["a"]
+    assert (sink.shards, sink.strict, sink.after_dead) == (0, False, "skip")
 
 
 def test_all_problems_of_one_sink_are_told_at_once(tmp_path: Path) -> None:

@@ -55,11 +55,8 @@ def test_a_mistake_is_named_once(tmp_path, keys, key, words):
     assert words in found
 
 
-def test_several_endpoints_share_one_worker_and_take_the_released_keys(tmp_path):
-    assert [settings(tmp_path, HEAD + keys).sinks["hooks"].workers for keys in (URL, TWO + 'slow_after = "2s"')] == [
-        1,
-        1,
-    ]
+def test_several_endpoints_share_one_worker(tmp_path):
+    assert [settings(tmp_path, HEAD + keys).sinks["hooks"].workers for keys in (URL, TWO)] == [1, 1]
 
 
 def test_secrets_are_not_shown(tmp_path):
