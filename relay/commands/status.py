@@ -17,7 +17,7 @@ from click.core import ParameterSource
 from relay.commands import Globals
 from relay.commands.connection import database_of, unknown_sink
 from relay.commands.options import duration
-from relay.commands.output import age, describe_hold, print_json, print_notice
+from relay.commands.output import age, describe_hold, print_json
 from relay.errors import ActionRequired, CheckFailed, DatabaseUnavailable, UsageError
 from relay.runtime.terminal import counted, new_table, one_line, print_table, timestamp
 from relay.runtime.timers import Interval
@@ -92,9 +92,9 @@ def status(
 
     if watch and (as_json or check):
         raise UsageError("expected --watch alone, got it with --json or --check")
-    _warn_if_ignored("interval", needs="watch", has_flag=watch)
-    _warn_if_ignored("max_age", needs="check", has_flag=check)
-    _warn_if_ignored("max_dead", needs="check", has_flag=check)
+    _require_flag("interval", needs="watch", has_flag=watch)
+    _require_flag("max_age", needs="check", has_flag=check)
+    _require_flag("max_dead", needs="check", has_flag=check)
     with database_of(options, "relay status") as (database, settings):
         if watch:
             _watch(database, settings, interval, sinks)
@@ -184,10 +184,10 @@ def _source_tables(database: Database, settings: BaseSettings, max_age: float = 
     return read_source_tables(database)
 
 
-def _warn_if_ignored(option: str, *, needs: str, has_flag: bool) -> None:
-    """Print a warning if the user passed `option` without the flag named by `needs`."""
+def _require_flag(option: str, *, needs: str, has_flag: bool) -> None:
+    """Raise `UsageError` if the user passed `option` without the flag named by `needs`."""
     if not has_flag and click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT:
-        print_notice(f"Warning: --{option.replace('_', '-')} without --{needs} is deprecated: it has no effect")
+        raise UsageError(f"expected --{option.replace('_', '-')} with --{needs}, got it alone")
 
 
 def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Sequence[str], address: Address) -> None:

@@ -309,14 +309,11 @@ def test_watching_survives_a_database_that_goes_away(relay: Command, conn: Conne
     [
         ["--watch", "--json"],
         ["--watch", "--check"],
+        ["--max-age", "60s"],
+        ["--max-dead", "0"],
+        ["--interval", "1s"],
         ["--check", "--max-age", "soon"],
     ],
 )
 def test_wrong_usage(relay: Command, args: list[str]) -> None:
     assert relay.run("status", *args).returncode == 2
-
-
-def test_an_option_without_an_effect_is_a_warning(relay: Command) -> None:
-    done = relay.run("status", "--max-age", "60s", "--max-dead", "0", "--interval", "1s")
-    assert done.returncode == 0
-    assert done.stderr.count("is deprecated: it has no effect") == 3
