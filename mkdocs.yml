@@ -1,7 +1,6 @@
 # The configuration of Zensical. `make docs` builds the site in build/site; `.venv/bin/python -m zensical serve` previews it.
 # Zensical succeeds Material for MkDocs, whose support ends in May 2027. Its strict build does not notice a link that leads out of docs/,
 # or a page that the navigation lacks, so tests/unit/test_docs.py checks those.
-INHERIT: release/redirects.yml
 site_name: Outbox Relay
 site_dir: build/site
 strict: true

@@ -3,15 +3,27 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 import click
 
 from relay.basics.statements import shipped_folder
-from relay.commands.docs_aliases import ALIASES
 from relay.commands.output import print_json, print_text
 from relay.errors import UsageError
+
+SHORTCUTS: Final = {
+    # Several pages end in each of these names.
+    "django": "writing/django",
+    "kafka": "sinks/kafka",
+    "python": "writing/python",
+    "sqs": "sinks/sqs",
+    # These topics have no page of their own.
+    "docker": "operations/deploy#docker",
+    "rollback": "migrating/cutover#undo-the-cut-over-roll-back",
+    "undo": "migrating/cutover#undo-the-cut-over-roll-back",
+}
+"""The `PAGE` or `PAGE#ANCHOR` that a word stands for."""
 
 # Code blocks are matched too, so that a comment inside one is not taken for a heading.
 _CODE_BLOCK_OR_HEADING: Final = re.compile(r"^ *```(?s:.*?)^ *```$|^(#+) +(.+)$", re.MULTILINE)
@@ -72,16 +84,17 @@ def find_text(reference: str) -> str:
     """
     path, _, anchor = reference.strip().lower().partition("#")
     name = re.sub(r"^(\.+/)*(docs/)?|\.md$", "", path)
+    name, _, shortcut_anchor = SHORTCUTS.get(name, name).partition("#")
+    anchor = anchor or shortcut_anchor
     pages = read_pages()
-    locations = [_resolve_alias(page, anchor) for page in _matching_pages(name, pages)]
-    matches = {page: text for page, target_anchor in locations if (text := _section_text(pages[page], target_anchor))}
-    if not matches:
-        # Searching all pages finds a bare code or alert name, and a section that has moved with its heading.
-        target_anchor = anchor or name.rpartition("/")[2]
-        if target_anchor:
-            matches = {page: text for page in pages if (text := _section_text(pages[page], target_anchor))}
-    if not matches and len(locations) == 1:
-        page = locations[0][0]
+    named_pages = _matching_pages(name, pages)
+    if name and not named_pages and not anchor:
+        # The code of a finding and the name of an alert are headings, on whichever page.
+        matches = {page: text for page in pages if (text := _section_text(pages[page], name))}
+    else:
+        matches = {page: text for page in named_pages if (text := _section_text(pages[page], anchor))}
+    if not matches and len(named_pages) == 1:
+        page = named_pages[0]
         anchors = ", ".join(section.anchor for section in sections(pages[page]))
         raise UsageError(f'the manual has no page or section "{reference}"; the sections of {page} are: {anchors}')
     if not matches:
@@ -92,23 +105,10 @@ def find_text(reference: str) -> str:
 
 
 def _matching_pages(name: str, pages: Collection[str]) -> list[str]:
-    """Return the pages, or else the aliases, whose path is `name` or ends in it."""
-    if name in pages or name in ALIASES:
+    """Return the page whose path is `name`, or else the pages whose path ends in it."""
+    if name in pages:
         return [name]
-    return _ending_in(name, pages) or _ending_in(name, ALIASES)
-
-
-def _ending_in(name: str, pages: Iterable[str]) -> list[str]:
     return [page for page in pages if page.endswith(f"/{name}")]
-
-
-def _resolve_alias(page: str, anchor: str) -> tuple[str, str]:
-    """Return the current page and anchor for a page and an anchor that may have moved."""
-    if new_location := ALIASES.get(f"{page}#{anchor}"):
-        page, _, anchor = new_location.partition("#")
-        return page, anchor
-    page, _, section = ALIASES.get(page, page).partition("#")
-    return page, anchor or section
 
 
 def _section_text(page_text: str, anchor: str) -> str | None:

@@ -2,8 +2,7 @@
 
 import pytest
 
-from relay.commands.docs import find_text, read_pages, sections
-from relay.commands.docs_aliases import ALIASES
+from relay.commands.docs import SHORTCUTS, find_text, read_pages, sections
 from tests.harness.cli import call
 
 
@@ -24,9 +23,7 @@ def test_every_page_is_listed_with_its_title(capsys):
         ("ordering", "# Ordering by key"),
         ("redis_eviction", "## redis_eviction"),
         ("RelayStuck", "## RelayStuck"),
-        # As earlier releases printed them.
-        ("docs/monitoring.md#relaystuck", "## RelayStuck"),
-        ("docs/doctor/redis/redis_eviction.md", "## redis_eviction"),
+        ("docker", "## Docker"),
     ],
 )
 def test_a_page_or_section_is_printed(reference, heading, capsys):
@@ -49,12 +46,11 @@ def test_an_unknown_or_ambiguous_reference_is_a_usage_error(reference, error, ca
     assert error in capsys.readouterr().err
 
 
-def test_each_alias_leads_from_a_place_that_is_gone_to_one_that_exists():
+def test_each_shortcut_leads_to_its_page_or_section():
     places = {}
     for page, text in read_pages().items():
         places |= {page: text.rstrip()} | {f"{page}#{one.anchor}": one.text for one in reversed([*sections(text)])}
-    assert [old for old, new in ALIASES.items() if old in places or new not in places] == []
-    assert [old for old, new in ALIASES.items() if find_text(old) != places[new]] == []
+    assert [word for word, place in SHORTCUTS.items() if find_text(word) != places[place]] == []
 
 
 def test_a_section_has_its_subsections_and_ignores_comments_in_code():
