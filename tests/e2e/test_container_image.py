@@ -116,10 +116,6 @@ def test_the_user_has_a_name_and_a_home(docker: Engine, relay_image: str, option
     assert options or docker("run", "--rm", "--network", "none", relay_image, "whoami") == "relay"
 
 
-def test_credentials_in_the_home_of_earlier_images_are_found(docker: Engine, relay_image: str) -> None:
-    assert docker("run", "--rm", "--network", "none", "--tmpfs", "/.aws", relay_image, "printenv", "HOME") == "/"
-
-
 @pytest.mark.parametrize("options", [(), ("--init",)], ids=["as shipped", "--init"])
 def test_docker_stop_kills_no_job(docker: Engine, relay_image: str, outbox: Outbox, options: tuple[str, ...]) -> None:
     jobs = ContainedJobs(outbox, "plain", "deaf")

@@ -298,25 +298,24 @@ def test_only_its_own_value_lets_a_hook_shorten_a_history(hooks, flags):
     objects = Helm(4).render(changed("hooks", hooks))
     pods = {name: one["spec"]["template"]["spec"] for (kind, name), one in objects.items() if kind == "Job"}
     args = {name.rpartition("-")[2]: pod["containers"][0]["args"] for name, pod in pods.items()}
-    assert args["apply"][2:] == flags
-    assert args["rollback"][2:] == ["--keep-history", "--yes"]
+    assert args["apply"][2:] == [*flags, "--setup"]
+    assert args["rollback"][2:] == ["--keep-history", "--yes", "--drain=30s"]
 
 
 @pytest.mark.parametrize(
     ("hooks", "of_apply", "of_rollback"),
     [
         ({"allowRemovals": True}, set(), set()),
-        ({"takeOwnership": True}, {"TAKE_OWNERSHIP"}, set()),
-        ({"allowOverlap": True}, {"ALLOW_OVERLAP"}, {"ALLOW_OVERLAP"}),
+        ({"takeOwnership": True}, {"--take-ownership"}, set()),
+        ({"allowOverlap": True}, {"--allow-overlap"}, {"--allow-overlap"}),
     ],
 )
 def test_only_its_own_value_lets_a_hook_affect_another_service(hooks, of_apply, of_rollback):
     consents = {}
     for (kind, name), job in Helm(4).render(changed("hooks", hooks)).items():
         if kind == "Job":
-            names = {variable["name"] for variable in pod_of(job)["containers"][0]["env"]}
-            options = {name.removeprefix("OUTBOX_RELAY_APPLY_") for name in names}
-            consents[name.rpartition("-")[2]] = options & {"TAKE_OWNERSHIP", "ALLOW_OVERLAP"}
+            options = set(pod_of(job)["containers"][0]["args"])
+            consents[name.rpartition("-")[2]] = options & {"--take-ownership", "--allow-overlap"}
     assert (consents["apply"], consents["rollback"]) == (of_apply, of_rollback)
 
 

@@ -1,6 +1,6 @@
 {{/*
-`helm upgrade --reuse-values` takes the defaults of the installed chart. So a template must work without any value that is
-newer than version 1.0.0.
+`helm upgrade --reuse-values` takes the defaults that Helm stored with the installed release, and stores them again. They may
+be those of version 1.0.0, so a template must work without any newer value.
 */}}
 
 {{/* The prefix of all names. */}}

@@ -17,8 +17,7 @@
       "RELAY_DASHBOARD_HTTPS" (toJson $https)) $dashboard.env }}
 {{- if ne $path "/" }}{{ $_ := set $env "RELAY_DASHBOARD_PATH_PREFIX" $path }}{{ end }}
 
-{{- /* Not /healthz, which the image of version 1.0.0 lacks. The sign-in page needs no database either. */}}
-{{- $get := dict "path" "/login" "port" "http" "httpHeaders" (list (dict "name" "Host" "value" "localhost")) }}
+{{- $get := dict "path" "/healthz" "port" "http" }}
 {{- $container := include "relay.probes" (dict "root" $ "live" $get "ready" $get) | fromYaml }}
 {{- $_ := set $container "args" (list "dashboard") }}
 {{- $_ := set $container "ports" (list (dict "name" "http" "containerPort" 8090)) }}

@@ -5,9 +5,8 @@ By their steps, every database is checked before the first is migrated.
 {{- $hooks := .Values.hooks }}
 {{- $gitops := .Values.gitops | default "none" }}
 {{- $first := include "relay.hookAnnotations" (dict "root" $ "name" "" "step" 0) | fromYaml }}
-{{- /* Older images ignore an unknown variable, but refuse an unknown option. */}}
-{{- $drain := dict "OUTBOX_RELAY_APPLY_DRAIN" (printf "%ds" (dig "drainSeconds" 30 $hooks | int)) }}
-{{- $overlap := ternary (dict "OUTBOX_RELAY_APPLY_ALLOW_OVERLAP" "true") dict (default false $hooks.allowOverlap) }}
+{{- $drain := list (printf "--drain=%ds" (dig "drainSeconds" 30 $hooks | int)) }}
+{{- $overlap := ternary (list "--allow-overlap") list (default false $hooks.allowOverlap) }}
 
 {{- $jobs := list }}
 {{- if $hooks.check }}
@@ -23,16 +22,16 @@ By their steps, every database is checked before the first is migrated.
   {{- if or $hooks.allowRemovals (ne $gitops "none") }}
     {{- $args = concat $args (ternary (list "--yes") (list "--keep-history" "--yes") (default false $hooks.allowHistoryLoss)) }}
   {{- end }}
-  {{- $env := ternary dict (deepCopy $drain) (eq $gitops "none") }}
-  {{- if and $hooks.migrate (dig "setup" true $hooks) }}{{ $_ := set $env "OUTBOX_RELAY_APPLY_SETUP" "true" }}{{ end }}
+  {{- if ne $gitops "none" }}{{ $args = concat $args $drain }}{{ end }}
+  {{- if and $hooks.migrate (dig "setup" true $hooks) }}{{ $args = append $args "--setup" }}{{ end }}
   {{- /* A rollback takes no ownership, because the names may have been handed on since. */}}
-  {{- if $hooks.takeOwnership }}{{ $_ := set $env "OUTBOX_RELAY_APPLY_TAKE_OWNERSHIP" "true" }}{{ end }}
-  {{- $jobs = append $jobs (dict "name" "apply" "step" 3 "role" "owner" "args" $args "env" (merge $env $overlap)) }}
+  {{- if $hooks.takeOwnership }}{{ $args = append $args "--take-ownership" }}{{ end }}
+  {{- $jobs = append $jobs (dict "name" "apply" "step" 3 "role" "owner" "args" (concat $args $overlap)) }}
 {{- end }}
 {{- if and $hooks.apply (ne $gitops "argocd") }}
   {{- /* A rollback takes no values, and must remove what the upgrade added. It leaves the schema and histories as they are. */}}
-  {{- $jobs = append $jobs (dict "name" "rollback" "step" 3 "role" "owner" "env" (merge (dict) $drain $overlap)
-        "args" (list "apply" (printf "--reason=Rollback of Helm release %s" .Release.Name) "--keep-history" "--yes")) }}
+  {{- $args := list "apply" (printf "--reason=Rollback of Helm release %s" .Release.Name) "--keep-history" "--yes" }}
+  {{- $jobs = append $jobs (dict "name" "rollback" "step" 3 "role" "owner" "args" (concat $args $drain $overlap)) }}
 {{- end }}
 
 {{- $accounts := dict
@@ -78,6 +77,6 @@ spec:
           "container" (dict "args" $job.args "resources" $hooks.resources)
           "spec" (dict "restartPolicy" "Never") "annotations" $annotations
           "configMap" $configMap "account" (get $accounts $job.role)
-          "roles" $roles "own" $db "env" (merge (dict) $db.env ($job.env | default dict))) | nindent 4 }}
+          "roles" $roles "own" $db "env" $db.env) | nindent 4 }}
 {{- end }}
 {{- end }}

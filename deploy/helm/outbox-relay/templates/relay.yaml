@@ -24,7 +24,7 @@ kind: ServiceAccount
 {{- /* After the grace period, jobs clean up. Then on_stop has as long, and the relay gives back what is left. */}}
 {{- $stopSeconds := add (int $db.graceSeconds) (mul 2 (int (include "relay.cleanupSeconds" $db))) 5 }}
 {{- $spec := dict "terminationGracePeriodSeconds" $stopSeconds }}
-{{- /* A variable, not an option: the image of an earlier release would refuse the option. */}}
+{{- /* A variable, not an option, so that a value in `env` takes precedence. */}}
 {{- $env := merge (dict) $db.env (dict "OUTBOX_RELAY_STOP_TIMEOUT" (printf "%ds" $stopSeconds)) }}
 {{- with $db.sinks }}{{ $_ := set $env "OUTBOX_RELAY_DOCTOR_SINKS" (join " " .) }}{{ end }}
 {{- $spread := list }}
