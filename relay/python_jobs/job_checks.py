@@ -1,7 +1,7 @@
 """Checks the local sinks and routes against the jobs in the application's source code, without running that code.
 
 `relay config check`, `apply`, `doctor`, `status`, `run` and Django's `check` all report these findings. A finding never
-makes a configuration invalid, because earlier releases accepted such configurations.
+makes a configuration invalid, because a mistake in one job must not stop the delivery of all other messages.
 """
 
 from __future__ import annotations

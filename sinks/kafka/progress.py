@@ -6,7 +6,7 @@ The committed offset is that of the first unfinished record. The note tells the 
 - Whether the owner was still running. If its last note says so, it has crashed. The second owner then commits a note of
   each fetch before running it. If that owner crashes too, the third knows which records were in both crashes.
 - The offset below which records may have run without a recorded outcome. This offset is encoded as an empty range after
-  the finished ranges, so that earlier releases can still read the note.
+  the finished ranges. Kafka keeps the notes across upgrades, so this format must stay readable.
 
 For example, `outbox-relay at=10 running=1 suspect=0 ended=2,3` says that records 10 and 11 are unfinished, and that 12
 to 14 have finished. `ended` alternates between the lengths of unfinished and finished ranges, starting from `at`.

@@ -1,8 +1,8 @@
 """One sink's objects in S3-compatible storage. boto3's retries are off: the relay retries an upload itself.
 
 An object's key is `PREFIX/SINK/MESSAGE_ID/LABEL/SHA256`. Writers choose their `message_id`, and may repeat one with
-another payload. With the hash in the key, the second payload cannot replace the first. `labels.py` explains the label,
-which releases up to 1.2 did not write.
+another payload. With the hash in the key, the second payload cannot replace the first. `labels.py` explains the label.
+Objects that were stored by release 1.2 or earlier have no label, and must stay readable.
 """
 
 from __future__ import annotations

@@ -82,7 +82,8 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
     if names := ", ".join(name for name in new_names if name.startswith(PREFIX)):
         if applied:
             raise UsageError(f"{file} was written without these values: {names}. {advice}")
-        # Earlier releases kept no record, and their containers must keep delivering.
+        # Without a record, the file may already have these values. A read-only folder has no record, and neither has a
+        # volume that was written before release 1.18.
         print_notice(f"Warning: the relay uses {file} as it is, without writing these into it: {names}. {advice}")
     elif new_names and answers:
         print_notice(f"Warning: {file} was edited, and takes precedence over {answers}. {advice}")

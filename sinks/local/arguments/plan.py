@@ -36,7 +36,7 @@ from sinks.local.arguments.unset import restore_unset, unset_notes
 
 TYPED: Final = "relay.typed"
 """The header that lists the arguments to restore, separated by commas, or `ALL`. An entry `NAME:NOTE` records an unset
-field of that argument (see `unset.py`). Earlier releases ignore such entries.
+field of that argument (see `unset.py`).
 """
 ALL: Final = "*"
 
@@ -137,9 +137,9 @@ def _encode_and_verify(codec: Codec, value: Any) -> tuple[Any, bool]:
 def header_of(arguments: Mapping[str, Any], *, is_typed: bool) -> str:
     """Return the value of the header `TYPED` for these arguments. It is ASCII, which every broker takes.
 
-    With `typed=True`, each argument gets an empty note, which proves that it was converted. Releases up to 1.11.0 also
-    list the arguments that a caller passed to such a job as plain JSON. Those must be decoded leniently, because they
-    may have keys that the job's model is meant to ignore.
+    With `typed=True`, each argument gets an empty note, which proves that it was converted. A stored job that was
+    written by release 1.11.0 or earlier has no such note, and also lists the arguments that a caller passed as plain
+    JSON. Those must be decoded leniently, because they may have keys that the job's model is meant to ignore.
     """
     entries = []
     for name, value in arguments.items():
