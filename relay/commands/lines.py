@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import codecs
-import io
 import os
 import select
 import time
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from relay.config.text import BOM, encoding_of
+from relay.config.text import BOM, Decoder
 
 BATCH_LINES: Final = 1000
 BATCH_CHARACTERS: Final = 4 * 2**20
@@ -79,8 +77,8 @@ class _Splitter:
 
     def __init__(self) -> None:
         self.ended = False
-        self._first_bytes = b""
-        self._decoder: io.IncrementalNewlineDecoder | None = None
+        # Invalid bytes become surrogates, so that `_add` can name their line.
+        self._decoder = Decoder("surrogateescape")
         self._line_number = 1
         self._pieces: list[str] = []
         self._line_bytes = 0
@@ -104,18 +102,6 @@ class _Splitter:
             self._add(rest)
 
     def _decode(self, chunk: bytes) -> str:
-        if self._decoder is None:
-            self._first_bytes += chunk
-            if (
-                len(self._first_bytes) < len(codecs.BOM_UTF32)
-                and self._first_bytes[:1] in b"\0\xfe\xff"
-                and not self.ended
-            ):
-                return ""
-            # Invalid bytes become surrogates, so that `_add` can name their line.
-            decoder = codecs.getincrementaldecoder(encoding_of(self._first_bytes))("surrogateescape")
-            self._decoder = io.IncrementalNewlineDecoder(decoder, translate=True)
-            chunk = self._first_bytes
         try:
             return self._decoder.decode(chunk, final=self.ended)
         except UnicodeDecodeError:

@@ -1,11 +1,11 @@
-"""Reads text files and TOML as editors and shells save them, within limits on size and depth."""
+"""Reads text and TOML as editors and shells save them, within limits on size and depth."""
 
 from __future__ import annotations
 
 import codecs
+import io
 import re
 import tomllib
-import unicodedata
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,9 +15,17 @@ from sinks.basics.start_folder import START_FOLDER
 BOM: Final = "\N{ZERO WIDTH NO-BREAK SPACE}"
 """The byte-order mark, as a character."""
 
+# No codec of Python's chooses among all of these. The mark of UTF-32 comes first, as it can begin like that of UTF-16.
+_ENCODINGS: Final = {
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+    codecs.BOM_UTF8: "utf-8-sig",
+}
+
 # tomllib needs quadratic time and memory for the parts of a dotted key, so their number is checked before it runs.
 _LONG_KEY: Final = re.compile(rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{MAX_DEPTH}}}""")
-_POSITION: Final = re.compile(r"\(at line ([0-9]+), column ([0-9]+)\)$")
 
 
 class BadText(ValueError):
@@ -36,14 +44,30 @@ class TooDeep(BadText):
         super().__init__(f"at most {MAX_DEPTH} levels of tables and lists", "more")
 
 
-def encoding_of(start: bytes) -> str:
-    """Return the codec for a text that begins with `start`: the one that its byte-order mark names, or else UTF-8.
+def _encoding_of(start: bytes) -> str:
+    return next((encoding for mark, encoding in _ENCODINGS.items() if start.startswith(mark)), "utf-8")
 
-    The codec drops the mark. Windows PowerShell writes UTF-16 for `>`.
+
+class Decoder:
+    """Decodes chunks of bytes in the encoding that their byte-order mark names, or else as UTF-8.
+
+    It drops the mark, and gives `\\n` for every line break. `errors` is as for `bytes.decode`.
     """
-    if start.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        return "utf-32"
-    return "utf-16" if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+
+    def __init__(self, errors: str = "strict") -> None:
+        self._errors = errors
+        self._start = b""
+        self._decoder: io.IncrementalNewlineDecoder | None = None
+
+    def decode(self, chunk: bytes, *, final: bool) -> str:
+        if self._decoder is None:
+            chunk = self._start = self._start + chunk
+            # A pipe may deliver the mark in pieces.
+            if not final and any(mark.startswith(chunk) for mark in _ENCODINGS):
+                return ""
+            decoder = codecs.getincrementaldecoder(_encoding_of(chunk))(self._errors)
+            self._decoder = io.IncrementalNewlineDecoder(decoder, translate=True)
+        return self._decoder.decode(chunk, final)
 
 
 def read_text(path: Path, max_mib: int) -> str:
@@ -58,13 +82,20 @@ def read_text(path: Path, max_mib: int) -> str:
     if len(data) > max_mib * 2**20:
         raise BadText(f"at most {max_mib} MiB", "more")
     try:
-        text = data.decode(encoding_of(data))
+        text = Decoder().decode(data, final=True)
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
-        raise BadText("UTF-8 text", f"another encoding in line {line}") from error
+        raise BadText("UTF-8 text", f"another encoding in line {line}") from None
     if "\0" in text:
         raise BadText("UTF-8 text", "NUL characters, as in binary data or in UTF-16 without a byte-order mark")
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    return text
+
+
+def rewrite_text(path: Path, text: str) -> None:
+    """Replace the text of a file that `read_text` accepts, and keep its encoding and its CR LF line endings."""
+    data = path.read_bytes()
+    encoding = _encoding_of(data)
+    path.write_text(text, encoding, newline="\r\n" if "\r\n" in data.decode(encoding) else "\n")
 
 
 def parse_toml(text: str) -> dict[str, Any]:
@@ -81,18 +112,5 @@ def parse_toml(text: str) -> dict[str, Any]:
     except RecursionError:
         raise TooDeep from None
     except ValueError as error:
-        raise BadText("TOML", f"an error: {error}{_hint(text, str(error))}") from error
-
-
-def _hint(text: str, error: str) -> str:
-    """Return advice for a TOML `error` whose cause is hard to see in an editor, or an empty string."""
-    position = _POSITION.search(error)
-    if position is None:
-        return ""
-    line = text.split("\n")[int(position[1]) - 1]
-    character = line[int(position[2]) - 1 : int(position[2])]
-    if not character.isascii():
-        return f"; it has the character {unicodedata.name(character, f'U+{ord(character):04X}')} there"
-    if re.match(r"""[^=#]*=\s*+[^\s"'\[{]""", line) and error.startswith(("Invalid value", "Expected newline")):
-        return '; text needs quotes, as in history = "7d", and true and false are in lower case'
-    return ""
+        # The errors of tomllib quote keys and control characters, but no value, which could be a secret.
+        raise BadText("TOML", f"an error: {error}") from error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import fcntl
 import os
 import re
@@ -17,13 +16,13 @@ from tomlkit.items import InlineTable, Table
 
 from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.planning.drafts.drafting import KEY_ORDER
-from relay.adopt.planning.toml_text import escaped, section, toml_value
+from relay.adopt.planning.toml_text import escaped, section, toml_item, toml_value
 from relay.config.key_paths import MISSING, find
 from relay.config.load import load_base
 from relay.config.masking import mask_value
 from relay.config.settings import BaseSettings
 from relay.config.sources import MAX_FILE_MIB, Sources
-from relay.config.text import BadText, encoding_of, parse_toml, read_text
+from relay.config.text import BadText, parse_toml, read_text, rewrite_text
 from relay.errors import ConfigError, UsageError
 
 T = TypeVar("T", bound=BaseSettings)
@@ -135,12 +134,10 @@ class ConfigFile:
     def write(self, text: str) -> None:
         """Replace the file's text, and keep its encoding and line endings."""
         try:
-            data = self.path.read_bytes() if self.exists else b""
-            encoding = encoding_of(data)
-            if not data.startswith(codecs.BOM_UTF8):
-                encoding = encoding.removesuffix("-sig")
-            newline = "\r\n" if "\r\n" in data.decode(encoding) else "\n"
-            self.path.write_text(text, encoding, newline=newline)
+            if self.exists:
+                rewrite_text(self.path, text)
+            else:
+                self.path.write_text(text, "utf-8")
         except OSError as error:
             raise UsageError(f"{self.path}: cannot write the file: {error.strerror}") from error
 
@@ -185,7 +182,7 @@ def _replace(table: Any, key: str, value: Any) -> None:
     elif value is None:
         table.pop(key, None)
     else:
-        table[key] = tomlkit.value(toml_value(value))
+        table[key] = toml_item(value)
 
 
 def _differences(before: Any, after: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:

@@ -2,34 +2,44 @@
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Mapping
 from typing import Any
+
+import tomlkit
+from tomlkit.items import Item
 
 from relay.runtime.terminal import one_line
 
 
 def section(name: str, keys: Mapping[str, Any], comments: Mapping[str, str] = {}) -> str:
     """Return the section `[name]` with these keys, and a comment after each key that has one."""
-    lines = [
-        f"{_key(key)} = {toml_value(value)}" + (f"  # {one_line(comments[key])}" if key in comments else "")
-        for key, value in keys.items()
-    ]
-    return "".join(f"{line}\n" for line in [f"[{name}]", *lines])
+    body = tomlkit.document()
+    for key, value in keys.items():
+        item = toml_item(value)
+        if key in comments:
+            item.comment(f"# {one_line(comments[key])}")
+            item.trivia.comment_ws = "  "
+        body.add(key, item)
+    return f"[{name}]\n{body.as_string()}"
 
 
-def _key(key: str) -> str:
-    return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else toml_value(key)
+def toml_item(value: Any) -> Item:
+    """Return a value as an item on one line. By itself, tomlkit would give each table a section."""
+    if isinstance(value, Mapping):
+        table = tomlkit.inline_table()
+        table.append(None, tomlkit.ws(" "))
+        table.update({key: toml_item(element) for key, element in value.items()})
+        return table.append(None, tomlkit.ws(" "))
+    if isinstance(value, list | tuple):
+        array = tomlkit.array()
+        array.extend(map(toml_item, value))
+        return array
+    item: Item = tomlkit.item(value)
+    return item
 
 
 def toml_value(value: Any) -> str:
-    if isinstance(value, Mapping):
-        return f"{{ {', '.join(f'{_key(key)} = {toml_value(element)}' for key, element in value.items())} }}"
-    if isinstance(value, list | tuple):
-        return f"[{', '.join(map(toml_value, value))}]"
-    # JSON writes strings, numbers and booleans as TOML does.
-    return json.dumps(value, ensure_ascii=False)
+    return toml_item(value).as_string()
 
 
 def escaped(value: Any) -> Any:

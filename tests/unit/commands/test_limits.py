@@ -158,6 +158,12 @@ def test_json_lines_in_each_encoding(
     assert read_lines(tmp_path, text.encode(encoding)) == [[(1, '"é\u2028😀"'), (3, "[2]"), (4, "3")]]
 
 
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+def test_json_lines_in_either_byte_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
+    monkeypatch.setattr(lines, "_CHUNK_BYTES", 1)
+    assert read_lines(tmp_path, '\ufeff"é"\n2'.encode(encoding)) == [[(1, '"é"'), (2, "2")]]
+
+
 def test_a_line_in_another_encoding_is_named(tmp_path: Path) -> None:
     with pytest.raises(lines.BadLine, match="line 1003: expected UTF-8") as caught:
         read_lines(tmp_path, b"1\n" * 1002 + '"é"\n'.encode("latin-1"))

@@ -32,6 +32,12 @@ def test_a_file_and_a_secret_in_each_encoding(tmp_path: Path, encoding: str, new
     assert conninfo_to_dict(load(file, {}).database_url())["password"] == "pä ss"
 
 
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+def test_a_file_in_either_byte_order(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "relay.toml").write_text(f'\ufeff# Größe\ndatabase.url = "{URL}"', encoding)
+    assert load(tmp_path / "relay.toml", {}).database_url() == URL
+
+
 def test_a_secret_in_utf_16_without_its_mark_is_refused(tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("hunter2", "utf-16-le")
     (problem,) = problems(tmp_path, f'database.url = "postgresql://me:${{file:{tmp_path}/secret}}@db/app"')
@@ -39,18 +45,12 @@ def test_a_secret_in_utf_16_without_its_mark_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "hint"),
-    [
-        ("history = 7d", "text needs quotes"),
-        ("strict = True", "true and false are in lower case"),
-        ("history = “7d”", "LEFT DOUBLE QUOTATION MARK"),
-        ('history\N{NO-BREAK SPACE}= "7d"', "NO-BREAK SPACE"),
-    ],
+    "value", ["hunter2", "2hunter2", "“hunter2”", '"hunter2', '"\\hunter2"', '"\\uhunter2"', '"a" hunter2', "[hunter2]"]
 )
-def test_a_mistake_that_is_hard_to_see_is_named(tmp_path: Path, line: str, hint: str) -> None:
-    (problem,) = problems(tmp_path, f"{MEMORY}{line}\n")
-    assert "at line 4" in problem
-    assert hint in problem
+def test_invalid_toml_is_located_without_quoting_a_value(tmp_path: Path, value: str) -> None:
+    (problem,) = problems(tmp_path, f"{MEMORY}password = {value}\n")
+    assert "line 4" in problem
+    assert "unter" not in problem
 
 
 @pytest.mark.parametrize(
