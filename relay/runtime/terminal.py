@@ -19,8 +19,8 @@ LONGEST_KEY = 200
 """The maximum number of characters of a message's key that are printed."""
 PROGRESS_INTERVAL_S = 5.0
 """Seconds between progress lines when standard error is not a terminal."""
-STOPWATCH_INTERVAL_S = 1.0
-"""Seconds until a stopwatch appears, and between its updates."""
+STOPWATCH_DELAY_S = 1.0
+"""Seconds until a stopwatch appears."""
 
 
 def shown(text: str) -> str:
@@ -66,6 +66,7 @@ def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
             table.add_row(*(Text(cell, overflow="fold") for cell in row))
         Console().print(table)
         return
+    # rich would take about 40 times as long for a large listing.
     widths = [max(map(len, column)) for column in zip(titles, *rows, strict=True)]
     for line in [titles, *rows]:
         cells = (cell.ljust(width) for cell, width in zip(line, widths, strict=True))
@@ -93,7 +94,7 @@ def progress(label: str, total: int | None) -> Iterator[Callable[[int], None]]:
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
-    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
         task = bar.add_task(label, total=total)
         yield lambda increment: bar.advance(task, increment)
@@ -106,12 +107,22 @@ def stopwatch(label: str) -> Iterator[None]:
     started = time.monotonic()
 
     def count() -> None:
-        line = ""
-        while not ended.wait(STOPWATCH_INTERVAL_S):
-            line = f"{label}: {time.monotonic() - started:,.0f} s"
-            click.echo(f"\r{line}", nl=False, err=True)
-        if line:
-            click.echo(f"\r{' ' * len(line)}\r", nl=False, err=True)
+        # Most blocks end sooner, and need neither rich nor a change of the screen.
+        if ended.wait(STOPWATCH_DELAY_S):
+            return
+        from rich.console import Console
+        from rich.live import Live
+        from rich.text import Text
+
+        with Live(
+            get_renderable=lambda: Text(f"{label}: {time.monotonic() - started:,.0f} s"),
+            console=Console(stderr=True),
+            transient=True,
+            # Other threads are using both streams, and standard output may be a pipe.
+            redirect_stdout=False,
+            redirect_stderr=False,
+        ):
+            ended.wait()
 
     # Show no stopwatch while a progress bar or a live table is on the screen. Both replace `sys.stderr`.
     if sys.stderr is not sys.__stderr__:

@@ -17,6 +17,7 @@ import pytest
 from tests.harness.command import Command
 from tests.servers.base import wait_until
 
+ERASE_LINE = "\x1b[2K"
 SHOW_CURSOR = "\x1b[?25h"
 
 
@@ -159,4 +160,7 @@ def test_a_long_statement_shows_its_seconds_until_it_ends(relay: Command, comman
             terminal.read_until(" s\r")
             conn.rollback()
             assert terminal.read_to_the_end() == 0
-    assert re.search(r"(\r[^\r]+: \d+ s){2,}\r +\r", terminal.text)
+    _, *updates, afterwards = re.split(r": \d+ s\r", terminal.text)
+    assert updates
+    assert ERASE_LINE in afterwards
+    assert SHOW_CURSOR in afterwards
