@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from difflib import SequenceMatcher
+from difflib import ndiff
 from typing import Any, Final
 
 from relay.config.interpolation import check_limits, parse_value, parsed_or_text, referenced, trimmed
@@ -121,8 +121,8 @@ def _are_similar(word: str, other: str) -> bool:
     other = other.replace("_", "")
     if abs(len(word) - len(other)) > 2:
         return False
-    matching_letters = sum(block.size for block in SequenceMatcher(None, word, other).get_matching_blocks())
-    return len(word) + len(other) - 2 * matching_letters <= 2
+    # A ratio, as in `get_close_matches`, would rate another program's DATABASE_USER above the misspelling LOG_LVL.
+    return sum(line.startswith(("+", "-")) for line in ndiff(word, other)) <= 2
 
 
 def _setting_variables(env: Mapping[str, str]) -> list[str]:

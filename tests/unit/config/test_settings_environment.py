@@ -228,6 +228,11 @@ def test_a_name_that_only_begins_like_a_section_is_a_warning(tmp_path: Path) -> 
     ]
 
 
+def test_a_name_that_shares_most_letters_with_a_setting_is_no_error(tmp_path: Path) -> None:
+    name = "RELAY_DATABASE_USER"
+    assert settings(tmp_path, MEMORY, {name: "x"}).sources.warnings == [Facts(f"environment {name}: ... ignored")]
+
+
 def test_a_variable_that_the_configuration_refers_to_may_have_any_name(tmp_path: Path) -> None:
     env = {"RELAY_DB_URL": "postgresql://db/app", "RELAY_DATABASE_HOST": "direct"}
     env["RELAY_DATABASE_LISTEN_URL"] = "postgresql://${RELAY_DATABASE_HOST}/app"
