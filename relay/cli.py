@@ -203,14 +203,8 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
     epilog='Run "relay COMMAND --help" for the options and examples of a command.',
 )
 @click.version_option(package_name="outbox-relay", message="%(prog)s %(version)s")
-@click.pass_context
-def cli(ctx: click.Context) -> None:
-    # The image's entrypoint sets this variable. Commands that a job starts must not inherit it.
-    if script := os.environ.pop("OUTBOX_RELAY_SCRIPT", None):
-        from relay.commands.init.container_script import try_setup
-
-        options = ctx.ensure_object(Globals)
-        options.before_loading = partial(try_setup, options, str(ctx.invoked_subcommand), script)
+def cli() -> None:
+    pass
 
 
 class Failure(NamedTuple):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from collections import ChainMap
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -37,13 +36,6 @@ class Globals:
     """The warnings about the configuration that were printed."""
     first_env: dict[str, str] | None = None
     """The environment at the first call of `usable`. A relay's jobs may add variables, but not change these."""
-    before_loading: Callable[[], None] | None = None
-    """Runs once, before the command first reads its configuration."""
-
-    def _prepare_loading(self) -> None:
-        if prepare := self.before_loading:
-            self.before_loading = None
-            prepare()
 
     def base(self, *, warn: bool = True) -> BaseSettings:
         """Load `[database]`, `[log]`, `[http]` and each sink's number of shards, for a command that needs no broker.
@@ -57,7 +49,6 @@ class Globals:
         # Imported here because loading pydantic and psycopg would slow `--help` down.
         from relay.config.load import load_base
 
-        self._prepare_loading()
         settings = load_base(self.config, os.environ)
         if warn:
             self._warn(settings)
@@ -87,7 +78,6 @@ class Globals:
         """
         from relay.config.load import load
 
-        self._prepare_loading()
         settings = load(self.config, os.environ, brokers=brokers, stored=stored)
         self._warn(settings)
         return settings
@@ -96,7 +86,6 @@ class Globals:
         """Load every setting in effect, with its origin. Raises `ConfigError` as `settings` does."""
         from relay.config.effective import load_effective
 
-        self._prepare_loading()
         return load_effective(self.config, os.environ)
 
     def usable(self, *, database_url: str | None = None) -> Settings:
@@ -112,7 +101,6 @@ class Globals:
         """
         from relay.config.load import load_usable
 
-        self._prepare_loading()
         self.first_env = self.first_env or dict(os.environ)
         overrides = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}
         return load_usable(self.config, ChainMap(overrides, self.first_env, os.environ))

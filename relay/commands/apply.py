@@ -15,7 +15,7 @@ from relay.commands.apply_output import kept_line, loss_line, show
 from relay.commands.connection import database_of
 from relay.commands.options import VariableOption, duration, reason
 from relay.commands.output import confirm, print_json, print_notice, print_result
-from relay.errors import ConfigError
+from relay.errors import ConfigError, UsageError
 from relay.runtime.terminal import counted
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     "--drain",
     type=duration,
     metavar="DURATION",
-    # The Helm chart sets the variable, because older images ignore unknown variables but reject unknown options.
+    # The Kamal and systemd recipes of the manual set the variable.
     envvar="OUTBOX_RELAY_APPLY_DRAIN",
     cls=VariableOption,
     help="Remove a sink's routes first, and wait this long for it to drain. A sink that is not empty is kept.",
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 @click.option(
     "--unless-replaced",
     is_flag=True,
-    # The deployment recipes set the variable, because older releases would reject the option.
+    # The Kamal and systemd recipes of the manual set the variable.
     envvar="OUTBOX_RELAY_APPLY_UNLESS_REPLACED",
     cls=VariableOption,
     help="Do nothing if this file was applied before and a newer configuration has replaced it. Use this in startup "
@@ -171,17 +171,26 @@ def apply(
 
 def _prepare(options: Globals, *, setup: bool, dry_run: bool) -> Settings:
     """Return the configuration, after the steps that must precede applying it."""
-    from relay.commands.init.container_script import set_up_if_new
     from relay.commands.init.setup import migrate_for_apply
 
-    if not dry_run:
-        set_up_if_new(options)
     # Django's checks and test databases run this command on machines that lack the variables of production.
     settings = options.settings(brokers=False, stored="OUTBOX_RELAY_DJANGO_TRIAL" not in os.environ)
+    _check_has_bridge(settings)
     _warn_of_jobs(settings)
     if setup and not dry_run:
         migrate_for_apply(settings)
     return settings
+
+
+def _check_has_bridge(settings: Settings) -> None:
+    """Refuse a container's configuration that lacks its bridge, as applying it would remove the bridge's sink."""
+    from relay.commands.init import container
+
+    if container.variable("TABLE") and not settings.adopt:
+        raise UsageError(
+            f"nothing was changed, because {container.PREFIX}TABLE is set, but the configuration has no bridge yet. "
+            "Unset the variable, or first run: relay init --yes"
+        )
 
 
 def _check_not_replaced(database: Database, settings: Settings, changes: Difference, *, unless_replaced: bool) -> None:

@@ -11,15 +11,15 @@ ENTRYPOINT = Path(__file__).parents[2] / "docker/entrypoint"
 TINI = '#!/bin/sh\nshift 2\nexec "$@"\n'
 
 
-def run_entrypoint(volume, command, variables, *, bypass=False):
-    """Run a container's command in the folder `volume`. With `bypass`, the command replaces the entrypoint."""
+def run_entrypoint(volume, command, variables):
+    """Run a container's command in the folder `volume`."""
     with TemporaryDirectory() as programs:
         tini = Path(programs, "tini")
         tini.write_text(TINI)
         tini.chmod(0o755)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("RELAY_", "PORT"))}
         path = os.pathsep.join([programs, str(ENTRYPOINT.parent), str(Path(sys.executable).parent), os.defpath])
-        argv = command if bypass else [ENTRYPOINT, *command]
+        argv = [ENTRYPOINT, *command]
         return subprocess.run(
             argv, cwd=volume, env=inherited | variables | {"PATH": path}, input="", capture_output=True, text=True,
             check=False, timeout=200,

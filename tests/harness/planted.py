@@ -217,9 +217,9 @@ TESTS = {
         "integration/adopt/outboxes/test_limits.py",
         "test_no_row_is_taken_until_it_is_known_whether_the_sink_goes_elsewhere",
     ),
-    "a script sets a bridge up without consent": (
+    "a container applies a configuration without its bridge": (
         "integration/adopt/bridge/test_container.py",
-        "test_a_script_without_consent_sets_nothing_up",
+        "test_apply_refuses_a_configuration_that_lacks_the_containers_bridge",
     ),
     "a new bridge takes over a routed sink": (
         "integration/adopt/bridge/test_container.py",
@@ -228,10 +228,6 @@ TESTS = {
     "an unrelated table halts an update": (
         "integration/adopt/bridge/test_rollouts.py",
         "test_only_a_table_that_feeds_its_sink_keeps_a_relay_waiting_for_its_own",
-    ),
-    "a script sets up a file that the relay does not read": (
-        "integration/adopt/bridge/test_container.py",
-        "test_a_script_that_gives_the_relay_another_file_gets_one_bridge",
     ),
     "the head start ends beside a remaining worker": (
         "integration/adopt/bridge/test_migration_end.py",

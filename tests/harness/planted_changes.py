@@ -116,17 +116,14 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a starting relay takes rows": [
         ("relay/adopt/polling/backpressure.py", "if SinkHealth.STARTING in states:", "if False:")
     ],
-    "a script sets a bridge up without consent": [
-        ("relay/commands/init/container_script.py", "(container.has_consent() and _needs_bridge", "(_needs_bridge")
+    "a container applies a configuration without its bridge": [
+        ("relay/commands/apply.py", 'container.variable("TABLE") and not settings.adopt', "False")
     ],
     "a new bridge takes over a routed sink": [
         ("sql/adopt/bridge.sql", "and not exists (select from relay.routes r where r.sink = s.name)", "")
     ],
     "an unrelated table halts an update": [
         ("relay/process/table_readiness.py", "any(sink in self._sink_names for _, sink in rows)", "bool(rows)")
-    ],
-    "a script sets up a file that the relay does not read": [
-        ("relay/commands/init/container_script.py", " and _has_relays_file(options, script)", "")
     ],
     "the head start ends beside a remaining worker": [
         ("sql/adopt/cutover/head_start.sql", " or %(workers_remain)s)", " and %(workers_remain)s is not null)")

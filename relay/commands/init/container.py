@@ -12,8 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-import click
-
 from relay.commands import Globals
 from relay.commands.output import print_notice
 from relay.errors import DatabaseUnavailable, RelayError, UsageError
@@ -37,16 +35,6 @@ def variable(name: str) -> str:
     return f"${{{PREFIX}{name}}}" if name in BROKERS else value
 
 
-def has_consent() -> bool:
-    """Return whether `OUTBOX_RELAY_SETUP` is true, for a command without the option that it stands for."""
-    from relay.config.interpolation import variable_text
-
-    try:
-        return bool(click.BOOL(variable_text(os.environ, f"{PREFIX}SETUP")))
-    except click.BadParameter:
-        return False
-
-
 def init_options() -> dict[str, Any]:
     """Return the variables as options of `relay init`. The example is masked, because the output becomes a log."""
     texts = {name.lower(): variable(name) for name in ("TABLE", "WHERE", "DONE", *BROKERS)}
@@ -54,13 +42,10 @@ def init_options() -> dict[str, Any]:
     return {**texts, **lists, "no_payload": True}
 
 
-def apply_variables(options: Globals, init: Callable[..., None], *, has_consent: bool, may_wait: bool = True) -> bool:
+def apply_variables(options: Globals, init: Callable[..., None], *, has_consent: bool) -> bool:
     """Write the variables to the configuration file, or refuse them. Return whether the setup may run.
 
     A file beside the configuration records what was applied, so that a restart needs neither the table nor consent.
-
-    Args:
-        may_wait: with consent, wait until the database can be reached.
     """
     from relay.config.sources import config_file
 
@@ -75,7 +60,7 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
     new_names = [name for name, digest in _digests(file).items() if digest not in applied]
     if not file.exists() or (has_consent and new_names):
         with reporting_changes(options):
-            _init(partial(init, options), file, has_consent=has_consent, may_wait=may_wait)
+            _init(partial(init, options), file, has_consent=has_consent)
         record_variables(options)
         return True
     advice = f"Set {PREFIX}SETUP=true to apply them. To preview them, give the container the command: init --dry-run"
@@ -124,7 +109,7 @@ def _digests(file: Path) -> dict[str, str]:
     return {name: hashlib.sha256(name.encode() + value).hexdigest() for name, value in values.items()}
 
 
-def _init(init: Callable[..., None], file: Path, *, has_consent: bool, may_wait: bool) -> None:
+def _init(init: Callable[..., None], file: Path, *, has_consent: bool) -> None:
     # The draft depends on the rows that the table has now, so the next container must not draft it again.
     is_kept = file.exists() or any(map(os.path.ismount, file.resolve().parents[:-1]))
     if not is_kept and (has_consent or sys.stdin.isatty()):
@@ -133,7 +118,7 @@ def _init(init: Callable[..., None], file: Path, *, has_consent: bool, may_wait:
         try:
             return init(**init_options(), yes=has_consent, installs=False)
         except DatabaseUnavailable as error:
-            if not (has_consent and may_wait):
+            if not has_consent:
                 raise
             print_notice(f"waiting for the database: {error}")
             time.sleep(RECONNECT_INTERVAL_S)

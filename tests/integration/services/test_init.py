@@ -114,8 +114,8 @@ def test_two_containers_and_a_lost_volume(shared, init, volume, redis_url, redis
         variables = {"TABLE": table, "SIDEKIQ": redis_url, "SETUP": "true", **variables}
         env = {f"OUTBOX_RELAY_{name}": value for name, value in variables.items()}
         env["RELAY_CONFIG"] = f"{volume}/{table}.toml"
-        applied = operator.relay.run("apply", "--yes", **env)
-        return applied if applied.returncode else operator.relay.run("run", "--drain", **env)
+        started = operator.relay.run("run", "--drain", **env)
+        return started if started.returncode else operator.relay.run("apply", "--yes", **env)
 
     for table in ("jobs", "invoices", "jobs"):
         assert container(table, SERVICE=f'"{table}-team"').returncode == 0

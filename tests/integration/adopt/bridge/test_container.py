@@ -10,7 +10,6 @@ from tests.harness.entrypoint import run_entrypoint
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
-from tests.servers.base import free_port
 
 PENDING = "insert into relay.outbox (sink, kind, payload) select '{}', 'Pending', '[]' from generate_series(1, 5)"
 
@@ -24,101 +23,29 @@ def lose_volume(container):
         file.unlink()
 
 
-@pytest.mark.parametrize(
-    ("first_command", "has_entrypoint"),
-    [
-        ("apply", True),
-        ("doctor", True),
-        ("config check && relay status --json >status", True),
-        ("config check --config relay.toml", True),
-        ("config show --config relay.toml", True),
-        ("adopt inventory jobs", True),
-        ("migrate --check", True),
-        ("apply --dry-run", True),
-        ("apply", False),
-    ],
-)
-def test_commands_can_precede_the_relay_on_a_new_volume(
-    new_team, volume, redis_url, redis_client, first_command, has_entrypoint
-):
-    new_team.sql(JOBS + ADD_JOBS)
-    script = f"relay {first_command} && exec relay run --drain".replace("doctor &&", "doctor | grep -c jobs &&")
+def test_a_script_that_begins_with_init_has_the_bridge_at_each_start(new_team, volume, redis_url, redis_client):
+    new_team.sql(JOBS)
+    commands = "relay apply --yes && relay status --json >status && exec relay run --drain"
+    script = f"test -s relay.toml || relay init --yes && {commands}"
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
-    variables["RELAY_DATABASE_URL"] = new_team.url
-    result = run_entrypoint(volume, ["sh", "-c", script], variables, bypass=not has_entrypoint)
-    assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
-
-
-def test_the_setup_adds_nothing_to_the_output_that_a_script_reads(team, volume, redis_url, redis_client):
-    team.sql(JOBS + ADD_JOBS)
-    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
-    script = "relay status --json >status && exec relay run --drain"
-    run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": team.url})
-    assert "jobs" in json.loads((volume / "status").read_text())["sinks"]
-
-
-@pytest.mark.parametrize("first_url", ["", "postgresql://127.0.0.1:{port}/app"], ids=["none", "unreachable"])
-def test_a_script_can_supply_the_database_after_its_first_command(team, volume, redis_url, redis_client, first_url):
-    team.sql(JOBS + ADD_JOBS)
-    script = f"relay status; export RELAY_DATABASE_URL={shlex.quote(team.url)} && exec relay run --drain"
-    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
-    if first_url:
-        variables["RELAY_DATABASE_URL"] = first_url.format(port=free_port())
-    result = run_entrypoint(volume, ["sh", "-c", script], variables)
-    assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
-
-
-@pytest.mark.parametrize("first_command", ["migrate", "config check", "status --help", "status --config seed"])
-def test_a_command_that_needs_no_bridge_leaves_the_script_time_to_supply_the_file(
-    team, config, volume, redis_url, redis_client, first_command
-):
-    team.sql(JOBS + ADD_JOBS)
-    (volume / "seed").write_text(config + 'where = "id <> 7"\n')
-    script = f"relay {first_command}; test -s relay.toml || cp seed relay.toml; exec relay run --drain"
-    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
-    result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": team.url})
-    assert (result.returncode, len(jobs(redis_client))) == (0, 19), result.stderr
-    assert (volume / "seed").read_text() == config + 'where = "id <> 7"\n'
+    for total in (20, 40):
+        new_team.sql(ADD_JOBS)
+        result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": new_team.url})
+        assert (result.returncode, len(jobs(redis_client))) == (0, total), result.stderr
+        assert "jobs" in json.loads((volume / "status").read_text())["sinks"]
 
 
 @pytest.mark.parametrize(
     "configuration",
-    [{"RELAY_SINKS__EVENTS__TYPE": "memory"}, {"OUTBOX_RELAY_TOML": '[sinks.events]\ntype = "memory"'}],
-    ids=["overrides", "text"],
+    [{}, {"RELAY_SINKS__EVENTS__TYPE": "memory"}, {"OUTBOX_RELAY_TOML": '[sinks.events]\ntype = "memory"'}],
+    ids=["none", "overrides", "text"],
 )
-def test_a_hook_that_shares_the_variables_applies_its_own_configuration(team, redis_url, configuration):
-    team.sql(JOBS)
-    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
-    team.relay("apply", **variables, **configuration)
-    assert team.sql("select name from relay.sinks where name in ('events', 'jobs')") == [("events",)]
-
-
-@pytest.mark.parametrize(
-    "script",
-    [
-        'relay status && exec relay run --drain --config "$PWD"/relay.toml',
-        "relay status && exec relay run --drain --config \\\n $(pwd)/relay.toml",
-        "relay migrate --config own.toml && exec relay run --config=own.toml --drain",
-        "FILE=relay.toml; relay migrate --config $FILE && exec relay run --drain --config $FILE",
-        "relay status && relay run --drain && echo gunicorn --config web.py",
-    ],
-)
-def test_a_script_can_name_the_relays_file(new_team, volume, redis_url, redis_client, script):
-    new_team.sql(JOBS + ADD_JOBS)
-    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
-    result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": new_team.url})
-    assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
-
-
-@pytest.mark.parametrize("option", ["--config own.toml", "\\\n --config='own file'", "--config ${FILE:-own.toml}"])
-def test_a_script_that_gives_the_relay_another_file_gets_one_bridge(team, volume, redis_url, redis_client, option):
-    team.sql(JOBS + ADD_JOBS)
-    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
-    script = f"relay status && exec relay run --drain {option}"
-    result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": team.url})
-    assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
+def test_apply_refuses_a_configuration_that_lacks_the_containers_bridge(team, container, configuration):
+    assert container("run --drain", SETUP="true").returncode == 0
+    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SETUP": "true"}
+    result = team.relay.run("apply", "--setup", "--yes", **variables, **configuration)
+    assert (result.returncode, result.stderr) == (2, Facts("OUTBOX_RELAY_TABLE ... relay init --yes"))
     assert team.sql("select name from relay.sinks") == [("jobs",)]
-    assert not (volume / "relay.toml").exists()
 
 
 def test_a_script_can_give_its_consent_only_to_the_relay(new_team, volume, redis_url, redis_client):
@@ -126,13 +53,6 @@ def test_a_script_can_give_its_consent_only_to_the_relay(new_team, volume, redis
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "RELAY_DATABASE_URL": new_team.url}
     result = run_entrypoint(volume, ["sh", "-c", "relay migrate && exec relay run --setup --drain"], variables)
     assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
-
-
-def test_a_script_without_consent_sets_nothing_up(team, volume, redis_url, redis_client):
-    team.sql(JOBS + ADD_JOBS)
-    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "RELAY_DATABASE_URL": team.url}
-    run_entrypoint(volume, ["sh", "-c", "relay status; exec relay run --drain"], variables)
-    assert (team.sql("select name from relay.sinks"), jobs(redis_client)) == ([], [])
 
 
 @pytest.mark.parametrize("name", ["jobs", "jobs-2"])

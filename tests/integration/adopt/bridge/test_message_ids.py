@@ -302,7 +302,7 @@ def test_a_container_that_loses_its_volume_keeps_the_row_hash(team, container):
 
 
 def test_the_setup_of_a_container_records_the_ids_before_any_row_moves(team, container):
-    assert container("apply", SETUP="true").returncode == 0
+    assert container("init --yes").returncode == 0
     assert team.sql("table relay.message_id_styles") == [("public.jobs", True, True)]
 
 
