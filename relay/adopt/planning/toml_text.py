@@ -8,6 +8,7 @@ from typing import Any
 import tomlkit
 from tomlkit.items import Item
 
+from relay.errors import UsageError
 from relay.runtime.terminal import one_line
 
 
@@ -25,6 +26,8 @@ def section(name: str, keys: Mapping[str, Any], comments: Mapping[str, str] = {}
 
 def toml_item(value: Any) -> Item:
     """Return a value as an item on one line. By itself, tomlkit would give each table a section."""
+    if value is None:  # An answer may be given as JSON.
+        raise UsageError("expected a value for the setting, got null, which TOML does not have")
     if isinstance(value, Mapping):
         table = tomlkit.inline_table()
         table.append(None, tomlkit.ws(" "))
