@@ -34,7 +34,7 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test test-all test-long needs compiled coverage reference check format docs recording schema release released dist constraints crash drill model soak fuzz bench clean
+.PHONY: help venv demo test test-all test-long needs compiled coverage reference check format docs recording release released dist constraints crash drill model soak fuzz bench clean
 .DEFAULT_GOAL := help
 
 help:
@@ -48,8 +48,7 @@ help:
 	@echo 'make docs              the searchable manual, in build/site'
 	@echo 'make recording         record the demo again, as docs/pictures/demo.gif; needs vhs and gifsicle'
 	@echo 'make format            put files into the form that check wants'
-	@echo 'make schema            copy the edits of sql/functions/ into the next migration, and write sql/schema.sql'
-	@echo 'make release           the next patch version; VERSION=1.2.0 names another'
+	@echo 'make release           the next patch version or candidate; VERSION=2.1.0 or 2.1.0rc1 names another'
 	@echo 'make dist              wheel, sdist, gem, chart, SQL and their checksums, in dist/'
 	@echo 'make constraints       pin the dependencies of pyproject.toml; UPGRADE=1 takes the newest versions'
 	@echo 'make crash KILLS=200   relays killed at random points: counts lost, duplicates, out of order'
@@ -161,10 +160,6 @@ format: venv
 
 reference: venv
 	$(BIN)/python -m release.reference
-
-schema: venv
-	$(BIN)/python -m release.function_files
-	$(BIN)/python -m release.schema_file
 
 # Accept VERSION only from the command line, because many environments export an unrelated variable of that name.
 release:

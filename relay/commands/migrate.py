@@ -60,7 +60,7 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
             applied = [str(migration) for migration in applied_migrations]
             if not as_json:
                 _print_applied(applied_migrations)
-        version = max(migrations.applied_versions(database.query))
+        version = migrations.installed_version(database.query)
         if settings.sources.at("adopt"):
             from relay.commands.init.setup import warn_of_missing_steps
 
@@ -72,7 +72,7 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
 
 def _print_applied(applied_migrations: Sequence[migrations.Migration]) -> None:
     """Print a line for each applied migration, or a single line if the schema is new."""
-    if len(applied_migrations) > 1 and applied_migrations[0].version == 1:
+    if migrations.is_new(applied_migrations):
         click.echo(f"applied {applied_migrations[-1]}, and all before it")
         return
     for migration in applied_migrations:

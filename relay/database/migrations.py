@@ -1,4 +1,8 @@
-"""The migration files, the versions that a database has, and the SQL that applies the missing ones.
+"""The version of a database's schema, and the SQL that creates or upgrades it.
+
+A new database gets `sql/schema.sql`, and an existing one the files of `sql/upgrades/` that it lacks. Either way, all of
+`sql/functions/` is installed in the middle: each file has a part that runs before that, and may have one that runs
+after it.
 
 A file's statements run in one transaction with those of the other missing files. The exceptions are those that read a
 whole table (`ConcurrentStep`): `relay/database/concurrent.py` runs them afterwards.
@@ -18,42 +22,27 @@ from typing import Any, Final, LiteralString
 from relay.basics.statements import folder, read_sql, statement
 from relay.errors import ActionRequired, SchemaMismatch
 
-TO_ASCII = str.maketrans("─│├└┘▶▲→", "-|++'>^>")
+OLDEST_SCHEMA: Final = 50
+"""The oldest schema whose relays may run on this release's schema. The database records it in `relay.migrations`."""
+OLDEST_RELEASE: Final = "1.24"
+"""The first release with that schema."""
+INTERMEDIATE_RELEASE: Final = "1.25.2"
+"""The release through which older relays can upgrade without a pause."""
 
-LAST_LISTED: Final = 20
-"""The last version that is a row of `relay.migrations`. Later ones keep earlier releases working, and are recorded in
-the function `relay.schema_version()`."""
-
-BEFORE: Final = {8: "database/migrate/before_0008", 16: "database/migrate/before_0016"}
-"""The statement to run before a migration during an upgrade, by version. These statements preserve what users of the
-existing schema would otherwise lose.
-"""
-AFTER: Final = {3: "database/migrate/after_0003", 8: "database/migrate/after_0008"}
-"""By version, the statement that an upgrade runs after that migration, for the same purpose as `BEFORE`."""
-LAST_LOCKING: Final = 48
-"""The last version that changes `relay.claims`, `relay.stuck_keys`, `relay.dead` or `relay.sinks` under a lock that
-blocks relays. An upgrade that includes this version locks all four tables first. Later upgrades leave them readable.
-"""
-ONLY_FUNCTIONS: Final = frozenset({47})
-"""The versions that change only functions and comments. Upgrading through these alone blocks no writer or relay."""
+FUNCTIONS_LINE: Final = "-- The functions are installed here.\n"
+"""The line that separates the two parts of a file."""
+DROPS_OLD_CLAIM_LOG: Final = 51
+"""The first version whose relays do not read the Kafka claim log of schema 2."""
 LAST_SCANNING: Final = 24
 """The last version that reads the whole outbox inside the migration's transaction, while writers wait."""
 BLOCKING_WARNING: Final = (
     "This upgrade runs in one transaction, so writers wait while it reads the whole outbox. "
     "With a large backlog, use `relay migrate`: see `relay docs upgrading`."
 )
-FIRST_PARTS: Final = ("end_autovacuum", "lock_outbox")
+FIRST_PARTS: Final = ("refuse_old_tokens", "end_autovacuum", "lock_tables")
 """The first parts of an upgrade. They may take seconds, but block writers for at most `OUTBOX_WAIT_S` of that time."""
 OUTBOX_WAIT_S: Final = 0.2
-"""The `lock_timeout` with which `database/migrate/lock_outbox` waits for the outbox, in seconds."""
-FIRST_CLAIM_FUNCTIONS: Final = 33
-"""The first schema version whose relays claim through database functions."""
-FIRST_SERVICES: Final = 48
-"""The first schema version whose relays know which service a sink belongs to."""
-FIRST_UNMARKED: Final = 8
-"""The first schema version whose relays do not mark the rows that they claim. An upgrade from an earlier one installs
-guards, so that old and new relays can run side by side.
-"""
+"""The `lock_timeout` with which `database/migrate/lock_tables` waits for the outbox, in seconds."""
 
 CONCURRENT: Final = re.compile(
     r"""^(?: create\s+(?:unique\s+)?index\s+concurrently\s+if\s+not\s+exists\s+(?P<create>\w+)\s[^;]+
@@ -97,7 +86,7 @@ class ConcurrentStep:
 
 @dataclass(frozen=True)
 class Migration:
-    """One file, `sql/migrations/NNNN_name.sql`."""
+    """One file, `sql/upgrades/NNNN_name.sql`."""
 
     version: int
     name: str
@@ -114,19 +103,12 @@ class Migration:
 
 def _files() -> list[tuple[int, Path]]:
     """Return the migration files of this release in order, each with its version."""
-    return [(int(file.name.partition("_")[0]), file) for file in sorted((folder() / "migrations").glob("[0-9]*_*.sql"))]
-
-
-@cache
-def _read(version: int, file: Path, _modified_ns: int) -> Migration:
-    """Read a migration. The modification time is in the cache's key, because `make schema` rewrites the newest."""
-    # A database that is not UTF-8 may refuse the box-drawing characters in the comments.
-    return Migration(version, file.stem.partition("_")[2], file.read_text(encoding="utf-8").translate(TO_ASCII))
+    return [(int(file.name.partition("_")[0]), file) for file in sorted((folder() / "upgrades").glob("[0-9]*_*.sql"))]
 
 
 def migrations() -> list[Migration]:
     """Return all migrations of this release, in order."""
-    return [_read(version, file, file.stat().st_mtime_ns) for version, file in _files()]
+    return [Migration(version, file.stem.partition("_")[2], read_sql(file)) for version, file in _files()]
 
 
 def newest_version() -> int:
@@ -134,33 +116,38 @@ def newest_version() -> int:
     return max(version for version, _ in _files())
 
 
-def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:
-    """Return a database's applied versions, which may include compatible versions newer than this release.
+def installed_version(query: Query, *, only_reads: bool = False) -> int:
+    """Return the version of a database's schema, which may be newer than this release. Without a schema, return 0.
 
     Args:
         query: runs a statement in the database, without parameters.
         only_reads: True if the caller will not migrate, which relaxes the checks of `refuse_foreign`.
 
     Raises:
-        SchemaMismatch: `relay.migrations` lists a version that this release does not know.
+        SchemaMismatch: this release is older than the oldest that the database allows.
         ActionRequired: as `refuse_foreign`.
     """
     if not refuse_foreign(query, only_reads=only_reads):
-        return set()
-    rows = query(statement("database/migrate/applied_migrations"))
+        return 0
+    [(version, oldest)] = query(statement("database/migrate/versions"))
     newest = newest_version()
-    if unknown := [version for version, is_listed in rows if is_listed and version > newest]:
+    if oldest > newest:
         raise SchemaMismatch(
-            f'schema "relay" is at version {max(unknown)}, newer than this release, which knows {newest}; '
+            f'schema "relay" is at version {max(version, oldest)}, newer than this release, which knows {newest}; '
             "upgrade the relay from a newer checkout: pip install --upgrade '.[relay]'"
         )
-    return {version for version, _ in rows}
+    return int(version)
 
 
 def missing(query: Query, *, only_reads: bool = False) -> list[Migration]:
-    """Return the migrations that a database lacks. Arguments and errors are those of `applied_versions`."""
-    database_versions = applied_versions(query, only_reads=only_reads)
-    return [migration for migration in migrations() if migration.version not in database_versions]
+    """Return the migrations that a database lacks. Arguments and errors are those of `installed_version`."""
+    version = installed_version(query, only_reads=only_reads)
+    return [migration for migration in migrations() if migration.version > version]
+
+
+def is_new(files: Sequence[Migration]) -> bool:
+    """Return whether a database that lacks these migrations has no schema yet."""
+    return bool(files) and files[0].version == 1
 
 
 def concurrent_steps() -> list[ConcurrentStep]:
@@ -172,7 +159,7 @@ def unfinished(query: Query) -> list[ConcurrentStep]:
     """Return the concurrent steps that a database lacks although it has every migration. A newer schema lacks none,
     because a later release may have replaced their objects.
     """
-    if max(applied_versions(query, only_reads=True), default=0) != newest_version():
+    if installed_version(query, only_reads=True) != newest_version():
         return []
     is_valid: dict[str, bool] = dict(query(statement("database/migrate/indexes_and_constraints")))
     return [
@@ -223,44 +210,70 @@ def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
 
 def steps(files: Sequence[Migration]) -> dict[str, str]:
     """Return the SQL parts that apply and record these files, by name and in order, without the concurrent steps."""
-    is_upgrade = bool(files) and files[0].version > 1
-    parts = {"refuse_debezium": str(statement("database/migrate/refuse_debezium"))} if files and not is_upgrade else {}
-    if is_upgrade and any(file.version not in ONLY_FUNCTIONS for file in files):
-        locks_all = files[0].version <= LAST_LOCKING
-        parts = {"end_autovacuum": statement("database/migrate/end_autovacuum"), "lock_outbox": _lock_outbox(locks_all)}
-        if files[0].version <= FIRST_CLAIM_FUNCTIONS:
-            fallback = statement("database/migrate/lock_outbox_before_0033")
-            parts["lock_outbox"] = fallback.format(outbox_wait_s=OUTBOX_WAIT_S)
-        if locks_all:
-            parts["lock_sinks"] = statement("database/migrate/lock_sinks")
-    if is_upgrade:
-        parts |= {"earlier_owners": repair_owners(), "become_owner": statement("database/migrate/become_owner")}
-    for file in files:
-        if is_upgrade and file.version in BEFORE:
-            parts[f"before_v{file.version}"] = statement(BEFORE[file.version])
-        parts[f"v{file.version}"] = f"-- {file}\n{CONCURRENT.sub('', file.text)}"
-        if is_upgrade and file.version in AFTER:
-            parts[f"after_v{file.version}"] = statement(AFTER[file.version])
-        record = statement(
-            "database/migrate/record_migration" if file.version <= LAST_LISTED else "database/migrate/record_version"
-        )
-        parts[f"record_v{file.version}"] = record.format(version=file.version, name=file.name)
-    if is_upgrade and files[0].version <= FIRST_UNMARKED:
-        parts["begin_rollout"] = statement("database/migrate/begin_rollout")
-    if is_upgrade:
-        parts["leave_owner"] = statement("database/migrate/leave_owner")
+    if not files:
+        return {}
+    if is_new(files):
+        return _creation(files[-1].version)
+    return _refusals(files) | _upgrade(files)
+
+
+def _creation(version: int) -> dict[str, str]:
+    before, _, after = read_sql(folder() / "schema.sql").partition(FUNCTIONS_LINE)
+    # The gem finds out from the names `v1` and `vVERSION` that a script is complete, and which version it creates.
+    return {
+        "refuse_debezium": statement("database/migrate/refuse_debezium"),
+        "v1": before,
+        "functions": _functions(),
+        f"v{version}": after,
+        **_last_parts(version),
+    }
+
+
+def _refusals(files: Sequence[Migration]) -> dict[str, str]:
+    refuse_old_relays = statement("database/migrate/refuse_old_relays").format(
+        schema=OLDEST_SCHEMA, release=OLDEST_RELEASE, last_release=INTERMEDIATE_RELEASE
+    )
+    parts: dict[str, str] = {"refuse_old_relays": refuse_old_relays}
+    if files[0].version <= DROPS_OLD_CLAIM_LOG:
+        parts["refuse_old_tokens"] = statement("database/migrate/refuse_old_tokens")
     return parts
 
 
-def _lock_outbox(with_tables: bool) -> str:
-    """Return the SQL that locks the outbox. With `with_tables`, it also locks the tables that only relays write."""
-    return statement("database/migrate/lock_outbox").format(with_tables=with_tables, outbox_wait_s=OUTBOX_WAIT_S)
+def _upgrade(files: Sequence[Migration]) -> dict[str, str]:
+    before_functions, after_functions = {}, {}
+    for file in files:
+        before, _, after = CONCURRENT.sub("", file.text).partition(FUNCTIONS_LINE)
+        before_functions[f"upgrade_{file}"] = before
+        if after:
+            after_functions[f"finish_{file}"] = after
+    return {
+        "end_autovacuum": statement("database/migrate/end_autovacuum"),
+        "lock_tables": statement("database/migrate/lock_tables").format(outbox_wait_s=OUTBOX_WAIT_S),
+        "earlier_owners": repair_owners(),
+        "become_owner": statement("database/migrate/become_owner"),
+        **before_functions,
+        "functions": _functions(),
+        **after_functions,
+        **_last_parts(files[-1].version),
+        "leave_owner": statement("database/migrate/leave_owner"),
+    }
+
+
+def _functions() -> str:
+    return "\n".join(read_sql(file) for file in sorted((folder() / "functions").glob("*.sql")))
+
+
+def _last_parts(version: int) -> dict[str, str]:
+    return {
+        "compile_routes": statement("admin/restore/recompile"),
+        "record_version": statement("database/migrate/record_version").format(version=version),
+    }
 
 
 @cache
 def repair_owners() -> str:
-    """Return the SQL that gives the schema's owner all objects that the migrations have made."""
-    texts = [read_sql(folder() / "database" / "migrate.sql"), *(file.text for file in migrations())]
+    """Return the SQL that gives the schema's owner all objects that this release creates."""
+    texts = [read_sql(folder() / "database" / "migrate.sql"), read_sql(folder() / "schema.sql"), _functions()]
     names = {name for text in texts for name in CREATE_STATEMENT.findall(text)}
     return statement("database/migrate/repair_owners").format(names=",".join(sorted(names)))
 
@@ -272,39 +285,56 @@ def blocking_steps() -> dict[str, str]:
 
 def blocks_writers(files: Sequence[Migration]) -> bool:
     """Return whether applying these files in one transaction would block writers while it reads their backlog."""
-    is_upgrade = bool(files) and files[0].version > 1
-    return is_upgrade and any(file.concurrent_steps or file.version <= LAST_SCANNING for file in files)
+    return not is_new(files) and any(file.concurrent_steps or file.version <= LAST_SCANNING for file in files)
 
 
 def renewals() -> dict[str, str]:
-    """Return the SQL that ends every migration transaction, by a name for each part. It repairs owners, restores
-    missing rows of `relay.migrations`, removes guards that no old relay needs any more, adds missing comments, and
-    renews the grants.
+    """Return the SQL that ends every migration transaction, by a name for each part. It repairs owners, records the
+    oldest schema whose relays may run, adds missing comments, and renews the grants.
     """
-    names = ",".join(file.name for file in migrations()[:LAST_LISTED])
+    oldest = next(file for file in migrations() if file.version == OLDEST_SCHEMA)
     return {
         "repair_owners": repair_owners(),
-        "restore": statement("database/migrate/restore_migrations").format(names=names),
-        "end_rollout": statement("database/migrate/end_rollout").format(lock_outbox=_lock_outbox(True)),
+        "record_oldest": statement("database/migrate/record_oldest").format(version=oldest.version, name=oldest.name),
         "features": comments(),
         "rights": grants(),
     }
 
 
+def script_parts(files: Sequence[Migration], *, concurrently: bool = False) -> dict[str, str]:
+    """Return all parts of the script that applies these files. See `script` for `concurrently`."""
+    builds = {} if concurrently or is_new(files) else blocking_steps()
+    return steps(files) | builds | renewals()
+
+
 def script(files: Sequence[Migration], *, concurrently: bool = False) -> str:
     """Return one statement that applies these migrations, for psql or another tool.
 
-    It is atomic wherever it runs, and restores the settings of the transaction around it.
+    It does nothing in a database that has them already, and refuses a database with any other version.
 
     Args:
         concurrently: leave out the concurrent steps. The caller commits, and then calls `concurrent.finish`.
     """
-    parts = steps(files) | ({} if concurrently else blocking_steps()) | renewals()
+    parts = script_parts(files, concurrently=concurrently)
     steps_sql = "\n".join(f"execute ${name}$\n{text}${name}$;\n" for name, text in parts.items())
-    begin = statement("database/migrate/begin_migration").strip()
-    state = statement("database/migrate/schema_state").strip()
+    version = files[0].version - 1 if files else newest_version()
+    target = files[-1].version if files else version
+    body = statement("database/migrate/from_version").format(version=version, target=target, steps=steps_sql)
     warning = f"-- {BLOCKING_WARNING}\n" if blocks_writers(files) and not concurrently else ""
-    return warning + statement("database/migrate/migration_script").format(begin=begin, state=state, steps=steps_sql)
+    return warning + atomic_script(body)
+
+
+def atomic_script(body: str) -> str:
+    """Return a statement that runs PL/pgSQL under the lock of migrations, with the schema's version in `v_version`.
+
+    The statement is atomic wherever it runs, and restores the settings of the transaction around it.
+    """
+    return statement("database/migrate/migration_script").format(
+        begin=statement("database/migrate/begin_migration").strip(),
+        state=statement("database/migrate/schema_state").strip(),
+        versions=statement("database/migrate/versions").strip(),
+        steps=body,
+    )
 
 
 def comments() -> LiteralString:

@@ -30,10 +30,9 @@ from relay.database.migrations import (
     OUTBOX_WAIT_S,
     Migration,
     Query,
-    applied_versions,
-    blocking_steps,
-    migrations,
+    installed_version,
     missing,
+    newest_version,
     refuse_foreign,
     renewals,
     steps,
@@ -63,7 +62,7 @@ def check_version(database: Database, *, has_adoptions: bool = False) -> None:
                 f'the migration of schema "relay" has not finished {remaining_steps[0]}; run: relay migrate'
             )
         return
-    required_version = migrations()[-1].version
+    required_version = newest_version()
     version = pending_migrations[0].version - 1
     problem = (
         f'schema "relay" is at version {version}, this release needs {required_version}'
@@ -71,6 +70,15 @@ def check_version(database: Database, *, has_adoptions: bool = False) -> None:
         else 'there is no schema "relay"'
     )
     raise SchemaMismatch(f"{problem}; {RUN_SETUP if has_adoptions else 'run: relay migrate'}")
+
+
+def check_relay_privileges(database: Database) -> None:
+    """Raise `ActionRequired` if a relay's role lacks a privilege that it would miss only later."""
+    if privileges := [text for (text,) in database.query(statement("database/database/missing_privileges"))]:
+        raise ActionRequired(
+            f"this role lacks {', '.join(privileges)}: grant relay_worker to it, or give it what relay grants --sql "
+            "gives to relay_worker"
+        )
 
 
 def migrate(
@@ -90,16 +98,15 @@ def migrate(
 
     Raises:
         SchemaMismatch: the database is newer than this release, and not compatible.
-        ActionRequired: the schema could run another role's code, or could stop Debezium.
+        ActionRequired: the schema could run another role's code, or could stop Debezium, or an old relay is running.
         RelayError: a migration failed. Nothing was changed, or the next call continues it.
     """
-    database_versions = applied_versions(database.query)
-    release_versions = {migration.version for migration in migrations()}
-    if database_versions > release_versions:
+    version = installed_version(database.query)
+    if version > newest_version():
         # Renewing this release's grants would revoke privileges that the newer release granted to PUBLIC.
         return []
     applied: list[Migration] = []
-    if release_versions - database_versions or _owns_schema(database.query):
+    if version < newest_version() or _owns_schema(database.query):
         seconds_by_part: dict[str, float] = {}
         work = partial(_apply_pending, database, on_notice, seconds_by_part, beside_debezium=beside_debezium)
         applied = retry_for_locks(
@@ -150,13 +157,8 @@ def _apply_pending(
         if beside_debezium:
             conn.execute(statement("database/migrate/allow_debezium"))
         pending_migrations = missing(query)
-        # A new schema has no rows, so its indexes are built in the same transaction. Each part is sent as bytes without
-        # parameters, because it has several statements and may contain a literal "%".
-        is_new = bool(pending_migrations) and pending_migrations[0].version == 1
-        parts = steps(pending_migrations)
-        if is_new:
-            parts = parts | blocking_steps()
-        for name, text in parts.items():
+        # Each part is sent as bytes without parameters, because it has several statements and may contain a "%".
+        for name, text in steps(pending_migrations).items():
             started_at = time.monotonic()
             try:
                 conn.execute(text.encode(), prepare=False)
@@ -164,7 +166,7 @@ def _apply_pending(
                 seconds_by_part[name] = time.monotonic() - started_at
         # Another role may have created the schema since the first check.
         refuse_foreign(query, only_reads=False)
-        if _owns_schema(query):
+        if pending_migrations or _owns_schema(query):
             for text in renewals().values():
                 conn.execute(text.encode(), prepare=False)
     return pending_migrations

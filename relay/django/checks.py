@@ -13,7 +13,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db.migrations.recorder import MigrationRecorder
 
 from relay.basics.statements import statement
-from relay.database.migrations import missing, unfinished
+from relay.database.migrations import is_new, missing, unfinished
 from relay.django import configuration, project, senders
 from relay.django.schema import has_migrations, query
 from relay.errors import ConfigError, RelayError
@@ -114,7 +114,7 @@ def _problems(connection: Any) -> Iterator[tuple[str, str, str]]:
     if run(statement("django/django/is_denied")):
         return
     migrations = missing(run, only_reads=True)
-    is_missing = bool(migrations) and migrations[0].version == 1
+    is_missing = is_new(migrations)
     if senders.is_switched_off() and (is_missing or not run(statement("django/django/has_messages"))):
         return
     if is_missing:

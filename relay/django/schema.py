@@ -110,7 +110,6 @@ def _apply_missing(connection: Any) -> None:
     if missing(run):
         with transaction.atomic(using=connection.alias):
             run(statement("database/migrate/lock_migrations"))
-            # Another session may have applied the migrations while this session waited for the lock. A new schema has
-            # no writers to block, so its indexes need not be built concurrently.
+            # Another session may have applied the migrations while this session waited for the lock.
             if migrations := missing(run):
-                run(script(migrations, concurrently=migrations[0].version > 1))
+                run(script(migrations, concurrently=True))

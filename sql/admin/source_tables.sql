@@ -14,9 +14,9 @@ values (%(table)s, %(adoption)s, %(sink)s, %(is_permanent)s)
 -- problem with its columns. The old name of a renamed table is omitted if the table still has the trigger.
 with present as materialized (table relay.triggered_tables), wrong as materialized ({admin/source_tables/wrong_columns})
 select n.name, c.oid as relid, p.fires,
-       -- Ignore the tables in the function's v_keyless_tables. They predate schema 22, and may lack a key column.
-       (select min(w.problem) from wrong w join pg_proc f on f.oid = 'relay.accept_debezium()'::regprocedure
-         where w.relid = c.oid and strpos(f.prosrc, hashtextextended(c.oid::regclass::text, 0)::text) = 0)
+       -- The trigger accepts the listed tables without a key column.
+       (select min(w.problem) from wrong w
+         where w.relid = c.oid and hashtextextended(c.oid::regclass::text, 0) <> all(relay.keyless_tables()))
   from (select s.name, s.relid from relay.source_tables s where s.adoption = '') s
   full join present p using (name)
  cross join lateral (select coalesce(s.name, p.name) as name) n
@@ -26,8 +26,8 @@ select n.name, c.oid as relid, p.fires,
  order by n.name
 
 -- name: adoptions
--- All current and former adoptions, with the reports of the running relays. Earlier releases do not write relay.source_tables, so their
--- adoptions come from the reports. A job queue that no relay reports is omitted if its cut-over was finished or rolled back.
+-- All current and former adoptions, with the reports of the running relays. An adoption that has not taken any rows yet is known only
+-- from the reports. A job queue that no relay reports is omitted if its cut-over was finished or rolled back.
 with reports as materialized (
   select a.name, a.report || jsonb_build_object('report_age_seconds', greatest(extract(epoch from now() - r.seen_at), 0)) as report
     from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, report)

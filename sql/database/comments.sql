@@ -1,7 +1,7 @@
 -- Names the feature that each index and trigger of the outbox serves. "\di+ relay.outbox_*" and "\dd relay.*" show the result.
 --
--- This file is not a migration, because some of these objects are built after the migrations, and some are temporary. COMMENT takes no lock
--- that blocks writers. Existing comments are not changed.
+-- This file is not part of schema.sql, because an upgrade builds some of these indexes afterwards, and one is temporary.
+-- COMMENT takes no lock that blocks writers. Existing comments are not changed.
 do $comments$
 declare
   v_command pg_catalog.text;
@@ -40,11 +40,7 @@ begin
         ('check_update', 'Every message: applies the checks of an insert to an update.'),
         ('coalesce_duplicates', 'Deduplication and debounce: applies on_duplicate when the writer commits.'),
         ('mark_returned', 'Priority and fairness: lets claims find a message whose priority or group was changed by hand.'),
-        ('stamp_returned', 'Schedules and retries: lets claims find a message that an update has made ready.'),
-        ('refuse_old_relay', 'Upgrade from a schema before 8: refuses the claims of an old relay once the rollout has ended.'),
-        ('rollout_skip_claimed', 'Upgrade from a schema before 8: keeps an old relay from taking what a new one has claimed.'),
-        ('rollout_keep_tokens', 'Upgrade from a schema before 8: keeps the token of a claim that an old relay reaps.'),
-        ('rollout_unmark', 'Upgrade from a schema before 8: counts an attempt of an old relay only once.')
+        ('stamp_returned', 'Schedules and retries: lets claims find a message that an update has made ready.')
       ) features (name, comment) using (name)
   loop
     execute v_command;

@@ -152,3 +152,12 @@ select kind, textsend(name), xid_age, extract(epoch from clock_timestamp() - sin
        since, xid::text, extract(epoch from clock_timestamp() - state_change)::float8
   from holders
  where not pg_is_in_recovery() or current_setting('hot_standby_feedback')::boolean
+
+-- name: missing_privileges
+-- What this role lacks on the tables through which a relay learns what belongs to other services, and records what it reads. A relay needs
+-- them only now and then, so a missing privilege would otherwise show long after a deployment.
+select pg_catalog.format('%s on relay.%s', needed.privilege, needed.name)
+  from (values ('adoption_owners', 'select'), ('audit', 'select'), ('triggered_tables', 'select'),
+               ('source_tables', 'select'), ('source_tables', 'insert'), ('source_tables', 'update'),
+               ('message_id_styles', 'select'), ('message_id_styles', 'insert'), ('message_id_styles', 'update')) needed (name, privilege)
+ where not pg_catalog.has_table_privilege(pg_catalog.format('relay.%s', needed.name), needed.privilege)

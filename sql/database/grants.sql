@@ -20,11 +20,12 @@ begin
   end loop;
   -- Functions are executable by PUBLIC by default, and a restore can bring that default back.
   revoke execute on all functions in schema relay from public;
-  grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks to public;
-  -- Look these functions up, because not every database has them: see before_0016 and record_version in migrate.sql.
+  grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks, relay.keyless_tables,
+                            relay.schema_version
+     to public;
+  -- Only a database that was upgraded from schema 2 has these functions: see upgrades/0016_waiting.sql.
   for v_function in
-    select p.oid from pg_catalog.pg_proc p
-     where p.pronamespace = 'relay'::regnamespace and p.proname in ('publish_v1', 'enqueue_v1', 'schema_version')
+    select p.oid from pg_catalog.pg_proc p where p.pronamespace = 'relay'::regnamespace and p.proname in ('publish_v1', 'enqueue_v1')
   loop
     execute pg_catalog.format('grant execute on function %s to public', v_function);
   end loop;
@@ -68,12 +69,10 @@ begin
     grant insert on relay.own_delayed_jobs to relay_worker;
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
                               relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job,
-                              relay.keep_history, relay.prune_history, relay.open_claims, relay.claimed_since
+                              relay.keep_history, relay.prune_history, relay.open_claims
        to relay_worker;
     grant execute on function relay.lagging_sequences, relay.shard_of to relay_worker;
-    grant execute on function relay.claim_rows, relay.claim_shards, relay.settle_delivered, relay.read_claimed, relay.size_of,
-                              relay.has_turns, relay.read_messages, relay.returned_after, relay.first_stuck_keys,
-                              relay.take_allowance
+    grant execute on function relay.settle_delivered, relay.size_of, relay.returned_after, relay.first_stuck_keys, relay.take_allowance
        to relay_worker;
     grant execute on function relay.take_rows, relay.take_shards, relay.shards_if_running, relay.first_prioritized, relay.weight_of,
                               relay.cut_by_size, relay.common_length, relay.holds_of, relay.send_limit, relay.read_batch

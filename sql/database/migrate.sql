@@ -1,5 +1,4 @@
--- `relay migrate`: the statements that run around the numbered files in migrations/. During an upgrade, before_NNNN and after_NNNN preserve
--- objects and privileges that the released migration NNNN would otherwise remove.
+-- `relay migrate`: the statements that run around schema.sql, functions/ and upgrades/.
 
 -- name: schema_state
 -- Check who owns the schema before reading anything in it. Another role could have created the schema first, with a view, rule or trigger
@@ -71,40 +70,28 @@ select exists (select from migrations) as has_migrations,
        (select case when description operator(pg_catalog.<>) '' then description end from unsafe_features) as unsafe_features,
        (select description from other_objects) as other_objects
 
--- name: applied_migrations
--- The applied versions, each with whether relay.migrations lists it. Names are qualified as in schema_state.
+-- name: versions
+-- The version of the schema, and the oldest schema whose relays may run. Names are qualified as in schema_state.
 --
--- 1. Versions up to 20 are rows of relay.migrations.
--- 2. A schema-only dump or a truncation loses those rows. The versions are then inferred from the objects that each migration created.
--- 3. From version 21 on, relay.schema_version() holds the newest version. We parse its source, to avoid running the owner's code.
+-- 1. From version 21 on, relay.schema_version() holds the version. We parse its source, to avoid running the owner's code.
+-- 2. Schemas 2 and 20 list their versions in relay.migrations.
+-- 3. A schema-only dump or a truncation loses those rows. Each of the two schemas is then recognized by one of its objects.
 with schema as (
   select n.oid from pg_catalog.pg_namespace n where n.nspname operator(pg_catalog.=) 'relay'
-), relations as (
-  select c.oid, c.relname from pg_catalog.pg_class c join schema on c.relnamespace operator(pg_catalog.=) schema.oid
-), functions as (
-  select p.proname, p.prosrc from pg_catalog.pg_proc p join schema on p.pronamespace operator(pg_catalog.=) schema.oid
-), names (name) as (
-  select relname from relations
-   union all
-  select proname from functions
-   union all
-  select a.attname from pg_catalog.pg_attribute a join relations r on a.attrelid operator(pg_catalog.=) r.oid
-   where r.relname operator(pg_catalog.=) 'relays'
-), markers (version, name) as (
-  values (1, 'outbox'), (2, 'debezium_outbox'), (3, 'names_sinks'), (4, 'restored'), (5, 'arrived'), (6, 'destinations'),
-         (7, 'serving'), (8, 'newly_claimed'), (9, 'adoptions'), (10, 'cutovers'), (11, 'handovers'), (12, 'audit'),
-         (13, 'paces'), (14, 'history_batches'), (15, 'head_starts'), (16, 'holds'), (17, 'figures'),
-         (18, 'audit_watchdog_once'), (19, 'actions'), (20, 'own_changes')
+), listed as (
+  select pg_catalog.max(version) as version from relay.migrations
 )
-select version, true from relay.migrations
- union all
-select markers.version, false from markers
- where markers.version operator(pg_catalog.<) all (select version from relay.migrations)
-   and exists (select from names where names.name operator(pg_catalog.=) markers.name)
- union all
-select pg_catalog.generate_series(21, pg_catalog.substring(f.prosrc, '^select ([0-9]{1,4})$')::pg_catalog.int4), false
-  from functions f
- where f.proname operator(pg_catalog.=) 'schema_version'
+select coalesce((select pg_catalog.substring(p.prosrc, '^select ([0-9]{1,4})$')::pg_catalog.int4
+                   from pg_catalog.pg_proc p join schema on p.pronamespace operator(pg_catalog.=) schema.oid
+                  where p.proname operator(pg_catalog.=) 'schema_version'),
+                listed.version,
+                (select pg_catalog.max(markers.version)
+                   from (values (2, 'debezium_outbox'), (20, 'own_changes')) markers (version, name)
+                   join pg_catalog.pg_class c on c.relname operator(pg_catalog.=) markers.name
+                   join schema on c.relnamespace operator(pg_catalog.=) schema.oid),
+                0) as version,
+       coalesce(listed.version, 0) as oldest
+  from listed
 
 -- name: owns_schema
 select pg_catalog.pg_has_role(n.nspowner, 'usage') from pg_catalog.pg_namespace n where n.nspname = 'relay'
@@ -210,20 +197,74 @@ select 'this database uses Citus, which is not supported: an outbox on the coord
 -- name: allow_debezium
 set local relay.beside_debezium = on
 
--- name: lock_outbox
+-- name: refuse_old_relays
+-- The row of record_oldest stops an old relay only when it starts, so none may be running. A relay refreshes its row every ten seconds, and
+-- may outlive its session. The oldest schemas lack most of the columns.
+do $old_relays$
+declare
+  v_relays constant text := (
+    select string_agg(distinct format('%s (%s)', coalesce(r ->> 'host', r ->> 'worker'), coalesce(r ->> 'version', '0.1.0')), ', ')
+      from relay.relays registered cross join to_jsonb(registered) r
+     where registered.seen_at > clock_timestamp() - interval '30 seconds' and coalesce((r ->> 'schema_version')::integer, 0) < {schema});
+begin
+  if v_relays is not null then
+    raise exception using message = format(
+      'relays of a release before {release} are running, so nothing was changed: %s. Stop them, and run this again; your applications can '
+      'keep writing. To keep delivering instead, first upgrade them to {last_release}. A relay that was killed counts for 30 seconds',
+      v_relays);
+  end if;
+end
+$old_relays$
+
+-- name: refuse_old_tokens
+-- With Kafka's exactly_once, relays of schema 2 recorded their claims in another log, which no current relay reads. A message with such a
+-- token could therefore be sent twice. The token is a UUID of version 8 that ends with its creation time, in milliseconds.
+--
+-- This reads the whole outbox, so it runs before the locks, and only in a database that has had schema 2.
+do $old_tokens$
+declare
+  v_sinks text;
+begin
+  if to_regclass('relay.own_changes') is not null and to_regproc('relay.publish_v1') is null then
+    return;
+  end if;
+  select string_agg(distinct stored.sink, ', ') into v_sinks
+    from (select c.sink, c.token from relay.claims c
+           union all
+          select o.sink, unnest(o.prior_tokens) from relay.outbox o
+           union all
+          select d.sink, unnest(d.prior_tokens) from relay.dead d) stored
+   where substr(stored.token::text, 15, 1) = '8'
+     and ('x' || right(stored.token::text, 12))::bit(48)::bigint / 1000
+         between extract(epoch from timestamptz '2026-01-01 00:00+00') and extract(epoch from now() + interval '1 day');
+  if v_sinks is not null then
+    raise exception using message = format(
+      'a relay of schema 2 may have sent messages of these sinks to Kafka, which this release cannot check, so nothing was changed: %s. '
+      'With your current release, requeue or discard their dead messages, and drain them: relay run --drain', v_sinks);
+  end if;
+end
+$old_tokens$
+
+-- name: lock_tables
 -- An upgrade takes its locks in the same order as relays do, so a relay that waits for the upgrade holds nothing that the upgrade needs.
 --
 -- 1. The cut-over lock of each adoption, with which every transfer from an adopted table begins.
 -- 2. relay.claims, with which every claim and every settle begins.
--- 3. The outbox. Only this lock blocks writers, so its timeout is short. A writer holds the outbox while its triggers read other tables,
---    so those must come later.
+-- 3. The outbox. Only this lock blocks writers, so its timeout is short.
+-- 4. The other tables that running relays use all the time. A writer holds the outbox while its triggers read some of them, so they must
+--    come later.
 --
 -- The first two waits are limited too, because other relays queue behind an upgrade that waits for a frozen relay.
--- Before schema 47, a claim could lock the outbox first. Step 3 then times out, and the upgrade must be retried.
 do $lock$
+declare
+  v_others constant text := (
+    select string_agg(c.oid::regclass::text, ', ') from pg_class c
+     where c.relnamespace = 'relay'::regnamespace
+       and c.relname in ('claims', 'stuck_keys', 'dead', 'sinks', 'routes', 'schedules', 'relays'));
+  v_has_outbox boolean;
 begin
   perform set_config('lock_timeout', '5s', true);
-  -- The oldest schemas lack the column `adoptions`.
+  -- The oldest schema lacks the column `adoptions`.
   perform pg_advisory_xact_lock(hashtext('relay cutover of ' || adoption.name), 0)
      from (select distinct jsonb_object_keys(nullif(to_jsonb(r) -> 'adoptions', 'null')) from relay.relays r order by 1) adoption (name);
   perform set_config('lock_timeout', '2s', true);
@@ -239,257 +280,49 @@ begin
          and l.pid <> pg_backend_pid());
     perform pg_sleep(0.02);
   end loop;
-  perform set_config('lock_timeout', '{outbox_wait_s}s', true);
-  if {with_tables} then
-    lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;
-  end if;
-  lock table relay.outbox in access exclusive mode;
-end
-$lock$
-
--- name: lock_outbox_before_0033
--- Replaces lock_outbox for schemas without claim functions. Their relays send every claim as a separate transaction that locks the outbox
--- first, so no lock order works while they have a backlog.
---
--- The loop stops the relays by locking relay.claims, which every claim and settle writes, but no writer needs. However, a claim that waits
--- for that lock may already hold a lock on the outbox. In that case, the loop releases its locks and tries again. A busy relay's next
--- statement is a settle, which waits without holding any lock.
---
--- A round succeeds only if no relay is claiming. If some relays claim while others settle, the two groups can swap roles in every round,
--- and every round fails. So the loop pauses in two places, to let one group catch up with the other. Each pause lasts about half a settle.
--- The loop estimates a settle's duration from its own wait for the lock on relay.claims.
-do $lock$
-declare
-  v_until constant timestamptz := clock_timestamp() + interval '10 s';
-  v_round integer := 0;
-  v_round_start timestamptz;
-  v_pause interval := '0';
-begin
-  loop
-    v_round := v_round + 1;
-    v_round_start := clock_timestamp();
+  -- A relay's statement may hold one of the other tables while it waits for the outbox. Leaving the inner block by an exception releases the
+  -- outbox, so that this statement and the writers can pass.
+  for v_rounds_left in reverse 9..0 loop
+    v_has_outbox := false;
     begin
-      perform set_config('lock_timeout', '1s', true);
-      lock table relay.claims in exclusive mode;
-      v_pause := (clock_timestamp() - v_round_start) / 2;
-      -- Check several times, because a statement that is already running may be about to block.
-      for v_check in 1 .. 3 loop
-        perform pg_sleep(0.002);
-        if exists (with locks as materialized (
-                     select l.pid, l.granted from pg_locks l join pg_class c on c.oid = l.relation
-                      where l.database = (select oid from pg_database where datname = current_database())
-                        and c.relnamespace = 'relay'::regnamespace and l.pid <> pg_backend_pid())
-                   select from locks l group by l.pid having bool_or(l.granted) and not bool_and(l.granted)) then
-          -- Wait for the relay that settled last to queue its next claim too.
-          if v_check = 1 then
-            perform pg_sleep_for(v_pause);
-          end if;
-          raise lock_not_available;
-        end if;
-        if v_check = 1 then
-          perform set_config('lock_timeout', '50ms', true);
-          lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;
-        end if;
-      end loop;
+      perform set_config('lock_timeout', '{outbox_wait_s}s', true);
+      lock table relay.outbox in access exclusive mode;
+      v_has_outbox := true;
+      perform set_config('lock_timeout', '20ms', true);
+      execute format('lock table %s in access exclusive mode', v_others);
       exit;
     exception
-      when lock_not_available or deadlock_detected then
-        if clock_timestamp() > v_until then
+      when lock_not_available then
+        if not v_has_outbox or v_rounds_left = 0 then
           raise;
         end if;
     end;
-    -- Let the relays that were claiming reach their settle, while the others are still in theirs.
-    if mod(v_round, 2) = 0 then
-      perform pg_sleep_for(v_pause);
-    end if;
+    perform pg_sleep(0.2);
   end loop;
-  -- Lock the outbox right after the last check. During a round trip to the client, another relay would lock it first.
-  perform set_config('lock_timeout', '{outbox_wait_s}s', true);
-  lock table relay.outbox in access exclusive mode;
-end
-$lock$
-
--- name: lock_sinks
--- Runs after lock_outbox. An ordered claim locks relay.sinks before the outbox, but a writer locks them in the opposite order, so no order
--- avoids every deadlock. A claim that deadlocks with us has waited longer, so deadlock detection aborts the claim, and its relay retries. A
--- waiting writer holds no lock in this schema, and cannot deadlock.
-do $lock$
-begin
-  -- Give such a claim a head start. Otherwise, on a busy server, our deadlock check could run first and abort the upgrade.
-  if exists (select from pg_locks l join pg_database d on d.oid = l.database
-              where d.datname = current_database() and l.relation = 'relay.sinks'::regclass and l.pid <> pg_backend_pid()) then
-    perform pg_sleep(0.1);
-  end if;
-  perform set_config('lock_timeout',
-                     least(500 + 1000 * extract(epoch from current_setting('deadlock_timeout')::interval), 3000)::integer::text,
-                     true);
-  lock table relay.sinks in access exclusive mode;
   perform set_config('lock_timeout', '200ms', true);
 end
 $lock$
 
--- name: after_0003
--- Migration 3 revokes the id sequence from PUBLIC. Writers with individual grants still need the sequence for strict sinks.
-do $$
-declare
-  v_role regrole;
-begin
-  for v_role in
-    select distinct g.grantee::regrole
-      from (select relacl from pg_class where oid = 'relay.outbox'::regclass
-             union all
-            select attacl from pg_attribute where attrelid = 'relay.outbox'::regclass) granted (acl)
-     cross join aclexplode(granted.acl) g
-     where g.privilege_type = 'INSERT' and g.grantee <> 0
-  loop
-    execute format('grant usage on sequence relay.outbox_id_seq to %s', v_role);
-  end loop;
-end
-$$;
-
--- Relays of schema 2 name the former primary key in "on conflict". end_rollout drops this index.
-create unique index rollout_stuck_keys on relay.stuck_keys (sink, key_hash);
-
--- name: before_0008
--- Migration 8 drops claim_token, which users' views and running relays still need. Give it a dummy column to drop instead.
-alter table relay.outbox rename column claim_token to kept_claim_token;
-alter table relay.outbox add column claim_token uuid;
-
--- name: after_0008
-alter table relay.outbox rename column kept_claim_token to claim_token;
-
--- name: before_0016
--- Migration 16 drops these two functions, and recreates them with more arguments. But users' objects may depend on them, and a transaction
--- may be running them. So keep the originals, and give the migration dummies to drop. The originals keep their new names, because overloads
--- would make calls ambiguous.
-alter function relay.publish(text, json, text, jsonb, uuid, text) rename to publish_v1;
-alter function relay.enqueue(text, json, timestamptz, integer, text, jsonb, text, text) rename to enqueue_v1;
-create function relay.publish(text, json, text, jsonb, uuid, text) returns uuid return null::uuid;
-create function relay.enqueue(text, json, timestamptz, integer, text, jsonb, text, text) returns uuid return null::uuid;
-
--- name: record_migration
-insert into relay.migrations (version, name) values ({version}, '{name}')
-
 -- name: record_version
--- The version is stored in a function, because relays of schema 20 refuse to start if relay.migrations lists an unknown version. Unlike a
--- row, a function also survives a schema-only dump.
+-- Unlike a row, a function survives a schema-only dump.
 create or replace function relay.schema_version() returns integer
 language sql stable set search_path = pg_catalog, pg_temp
 as 'select {version}';
 comment on function relay.schema_version is 'Number of the newest migration that was applied.'
 
--- name: begin_rollout
--- Install guards that let relays of schemas 1 to 7 ("old relays") run beside newer relays, until end_rollout drops the guards. An old relay
--- marks claimed rows in claim_token, and treats unmarked rows as free. A newer relay writes only relay.claims.
+-- name: record_oldest
+-- Every release refuses a database whose relay.migrations has a version above its own. This runs with every `relay migrate`, because a
+-- schema-only dump or a truncation loses the row.
+insert into relay.migrations (version, name) values ({version}, '{name}') on conflict do nothing
 
-create view relay.rollout_old_relays as
-select r.worker, r.seen_at
-  from relay.relays r
- where r.version is null or r.started_at < (select m.applied_at from relay.migrations m where m.version = 8);
-
--- This trigger runs with a new snapshot after the row is locked, so it sees all earlier claims, as relay.newly_claimed does.
-create function relay.rollout_skip_claimed() returns trigger
-language plpgsql set search_path = pg_catalog, pg_temp
-as $$
-begin
-  if exists (select from relay.claims c where c.sink = new.sink and new.id = any(c.ids)) then
-    return null;
-  end if;
-  return new;
-end
-$$;
-create trigger rollout_skip_claimed before update of claim_token on relay.outbox
-  for each row when (new.claim_token is not null) execute function relay.rollout_skip_claimed();
-
--- An old relay that reaps a newer relay's claim finds no marked rows. This trigger adds the claim's token to the messages, so that the next
--- sender checks the fence record.
-create function relay.rollout_keep_tokens() returns trigger
-language plpgsql set search_path = pg_catalog, pg_temp
-as $$
-declare
-  v_claim record;
-begin
-  for v_claim in
-    select c.token, c.sink, c.ids from relay.claims c where c.locked_until < now() and c.shards is null for update skip locked
-  loop
-    update relay.outbox o
-       set prior_tokens = array_append(o.prior_tokens, v_claim.token)
-     where o.sink = v_claim.sink and o.shard = 0 and o.run_at is null and o.id = any(v_claim.ids)
-       and array_position(array_append(o.prior_tokens, o.claim_token), v_claim.token) is null;
-  end loop;
-  return null;
-end
-$$;
-create trigger rollout_keep_tokens after update of claim_token on relay.outbox
-  for each statement execute function relay.rollout_keep_tokens();
-
--- An old relay counts an attempt when it claims. This trigger stops a newer relay from counting it again when it reaps the claim.
-create function relay.rollout_unmark() returns trigger
-language plpgsql set search_path = pg_catalog, pg_temp
-as $$
-begin
-  new.attempts := old.attempts;
-  new.claim_token := null;
-  return new;
-end
-$$;
-create trigger rollout_unmark before update of deaths on relay.outbox
-  for each row when (new.claim_token = any(new.prior_tokens)) execute function relay.rollout_unmark();
-
--- With Kafka's exactly_once, a relay reads the claim log to learn whether a message in doubt was already sent. An old relay cannot read a
--- newer relay's log, and could send the message twice. So this trigger refuses an old relay's claim if a message has a newer relay's token
--- (a UUID of version 8) in prior_tokens.
-create function relay.rollout_refuse_doubt() returns trigger
-language plpgsql security definer set search_path = pg_catalog, pg_temp
-as $$
-begin
-  if exists (select from relay.rollout_old_relays r where starts_with(new.worker, r.worker || ':'))
-     and exists (select from relay.outbox o cross join unnest(o.prior_tokens) as prior (token)
-                  where o.sink = new.sink and o.shard = any(coalesce(new.shards, '{0}')) and o.run_at is null
-                    and o.id = any(new.ids) and substr(prior.token::text, 15, 1) = '8') then
-    raise exception 'a message may be in Kafka already, and only a newer relay can find out: upgrade this relay';
-  end if;
-  return new;
-end
-$$;
-create trigger rollout_refuse_doubt before insert on relay.claims
-  for each row execute function relay.rollout_refuse_doubt();
-
--- name: restore_migrations
--- The rows that a schema-only dump or a truncation lost. Relays of schema 20 need them.
-insert into relay.migrations (version, name)
-select listed.version, listed.name
-  from unnest('{{{names}}}'::text[]) with ordinality as listed (name, version)
- where listed.version < all (select version from relay.migrations)
-
--- name: end_rollout
--- Drop the objects of begin_rollout and after_0003, unless an old relay is still running or has a claim. Old relays update seen_at every
--- ten seconds.
-do $rollout$
-begin
-  if to_regclass('relay.rollout_old_relays') is null then
-    return;
-  end if;
-  if exists (select from relay.rollout_old_relays where seen_at > clock_timestamp() - interval '1 minute')
-     or exists (select from relay.claims c
-                 where c.claimed_at < (select m.applied_at from relay.migrations m where m.version = 8)
-                    or exists (select from relay.rollout_old_relays r where starts_with(c.worker, r.worker || ':'))) then
-    raise notice 'relays of the earlier schema still run or hold claims; when new ones have taken over, run relay migrate again';
-    return;
-  end if;
-  execute $tables$
-{lock_outbox}$tables$;
-  drop trigger rollout_skip_claimed on relay.outbox;
-  drop trigger rollout_keep_tokens on relay.outbox;
-  drop trigger rollout_unmark on relay.outbox;
-  drop trigger rollout_refuse_doubt on relay.claims;
-  drop function relay.rollout_skip_claimed, relay.rollout_keep_tokens, relay.rollout_unmark, relay.rollout_refuse_doubt;
-  drop view relay.rollout_old_relays;
-  if to_regclass('relay.rollout_stuck_keys') is not null then
-    drop index relay.rollout_stuck_keys;
-  end if;
-end
-$rollout$
+-- name: from_version
+-- The steps of a script that fits one version. A database that has them already is left alone, because they would install older functions.
+if v_version = {version} then
+{steps}
+elsif v_version < {target} then
+  raise exception 'this script is for version {version} of the schema relay, but the database has version %, so nothing was changed', v_version
+    using hint = format('Print the script again: relay migrate --sql --after %s', v_version);
+end if;
 
 -- name: migration_script
 -- This script is a single atomic statement. Run it with psql -v ON_ERROR_STOP=1 -f, or from your own migration tool.
@@ -498,6 +331,7 @@ declare
   v_settings constant pg_catalog.text[] := '{{lock_timeout,statement_timeout,idle_in_transaction_session_timeout,search_path,'
                                 'standard_conforming_strings}}';
   v_state pg_catalog.record;
+  v_version pg_catalog.int4 := 0;
   v_old_values constant pg_catalog.text[] := array(select pg_catalog.current_setting(s) from pg_catalog.unnest(v_settings) s);
 begin
 -- Several instances of an application may run this script at once, without retries. So wait long enough for another migration to finish.
@@ -510,6 +344,11 @@ $begin$;
 -- Check the schema both before and after migrating, because another role could create it in between.
 for v_pass in 1 .. 2 loop
 if v_pass = 2 then
+if v_state.has_migrations then
+execute $versions$
+{versions}
+$versions$ into v_version;
+end if;
 {steps}
 end if;
 execute $state$

@@ -7,7 +7,7 @@
 -- Several functions take a scan bound, which lets them skip dead index entries. They read only the rows of transactions from `since` on,
 -- and of the older transactions listed in `earlier`. The bound is valid only on the server whose start time is `server`.
 --
--- Released argument names cannot change, so callers use clearer names: `ctids` for `places`, and `older_xids` for `earlier`.
+-- CREATE OR REPLACE cannot rename an argument, so callers use clearer names: `ctids` for `places`, and `older_xids` for `earlier`.
 
 create or replace function relay.open_claims(server timestamptz, since bigint, earlier bigint[])
 returns table (token uuid, sink text, shards smallint[], ids bigint[], locked_until timestamptz, created_xid bigint)
@@ -160,8 +160,7 @@ end
 $$;
 comment on function relay.mark_returned is 'Sets due_at of a ready message whose priority or group was changed by hand.';
 
--- Claims find returned messages by returned_xid. This trigger sets that column for updates that omit it, such as manual updates and those
--- of earlier releases.
+-- Claims find returned messages by returned_xid. This trigger sets that column for updates that omit it, such as manual updates.
 create or replace function relay.stamp_returned() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$

@@ -36,7 +36,7 @@ begin
       execute format('alter table relay.%I alter %I set statistics 0', v_name, v_column);
     end loop;
   end if;
-  -- An earlier release has made the next days' tables without this index. They are still empty.
+  -- Before schema 42, relays made the next days' tables without this index. Those tables are still empty.
   if (v_is_new or day > current_date) and to_regclass(format('relay.%I', v_index)) is null then
     execute format('create index if not exists %I on relay.%I using gin (relay.job_ids(message_ids))'
                    ' with (gin_pending_list_limit = 256)', v_index, v_name);

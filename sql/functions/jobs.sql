@@ -22,8 +22,8 @@ set plan_cache_mode = force_custom_plan
 as $$
 #variable_conflict use_column
 declare
-  -- Skip the daily tables of earlier releases, which have neither job ids nor their index. Include the day of the upgrade, which can have
-  -- job ids but lacks the index.
+  -- Skip the daily tables from before schema 42, which have neither job ids nor their index. Include the day of that upgrade, which can
+  -- have job ids but lacks the index.
   v_since constant timestamptz := (
     select least(min(to_date(substring(c.relname from '^history_([0-9]{8})_'), 'YYYYMMDD')), (now() at time zone 'UTC')::date + 1) - 1
       from pg_inherits i join pg_class c on c.oid = i.inhrelid

@@ -11,13 +11,12 @@ begin
   exception when lock_not_available then
     null;
   end;
-  -- Earlier releases have no `watch`: they listen for all their sinks.
   perform setval('relay.listeners', coalesce(
             (least(ceil(date_part('epoch', max(r.idle_until))), 4294967295)::bigint << 31)
-            | bit_or(coalesce(1::bigint << abs(hashtext(s.name) % 31), 2147483647)), 0))
+            | bit_or(1::bigint << abs(hashtext(s.name) % 31)), 0))
      from relay.relays r
-     left join lateral jsonb_each(r.sinks) as s (name, said) on true
-    where r.idle_until > clock_timestamp() and coalesce(s.said ->> 'watch', 'listens') = 'listens';
+    cross join lateral jsonb_each(r.sinks) as s (name, said)
+    where r.idle_until > clock_timestamp() and s.said ->> 'watch' = 'listens';
   return null;
 end
 $$;
@@ -28,7 +27,7 @@ comment on function relay.sum_up_listeners() is 'Sets the sequence relay.listene
 --
 -- Each notifying transaction is charged 20 ms. The charge doubles for every other notifying transaction that is still open, because they
 -- would queue up if commits are slow. When the budget is overdrawn, notifications stop for 200 ms. Once half of it is spent, notifications
--- also name the sink "*", which tells relays to poll. Relays of earlier releases wake all their workers instead.
+-- also name the sink "*", which tells relays to poll.
 --
 -- This function never waits for a lock. Two writers can overwrite each other's charge, which only allows one extra notification.
 create or replace function relay.notify(sinks text) returns void

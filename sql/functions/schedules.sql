@@ -1,7 +1,7 @@
--- Schedule logic that lives in the database, because it must also apply to earlier releases or needs the owner's privileges.
+-- Schedule logic that must apply to every change of a row, or that needs the owner's privileges.
 
--- Earlier releases ignore pauses, and their `relay apply` replaces the schedule's row. So this trigger moves the next tick of a paused
--- schedule to the year 9999. It avoids 'infinity', which their `relay status` cannot read.
+-- `relay apply` replaces a schedule's row, and a pause must outlast that. So this trigger moves the next tick of a paused schedule to the
+-- year 9999, which is how relays recognize the pause. Python cannot read 'infinity'.
 create or replace function relay.place_schedule() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$

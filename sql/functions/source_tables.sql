@@ -7,16 +7,17 @@ language plpgsql security definer
 set search_path = pg_catalog, pg_temp set jit = off set lock_timeout = '50ms'
 as $$
 declare
-  v_new relay.triggered_tables[];
+  v_names text[];
+  v_relids oid[];
 begin
-  v_new := array(select t from relay.triggered_tables t
-                  where not exists (select from relay.source_tables s
-                                     where s.name = t.name and s.adoption = '' and s.relid = t.relid));
-  if v_new <> '{}' then
+  select array_agg(t.name), array_agg(t.relid) into v_names, v_relids
+    from relay.triggered_tables t
+   where not exists (select from relay.source_tables s where s.name = t.name and s.adoption = '' and s.relid = t.relid);
+  if v_names is not null then
     if not pg_try_advisory_xact_lock(hashtextextended('relay.note_source_tables', 1)) then
       return false;
     end if;
-    insert into relay.source_tables (name, relid) select t.name, t.relid from unnest(v_new) t
+    insert into relay.source_tables (name, relid) select * from unnest(v_names, v_relids)
         on conflict (name, adoption) do update set relid = excluded.relid;
   end if;
   return true;

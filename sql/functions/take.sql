@@ -145,7 +145,7 @@ begin
   if current_setting('transaction_read_only')::boolean then
     raise exception using errcode = 'read_only_sql_transaction', message = 'cannot claim messages in a read-only transaction';
   end if;
-  -- This must be the first lock: see lock_outbox in database/migrate.sql.
+  -- This must be the first lock: see lock_tables in database/migrate.sql.
   -- Whoever pauses the sink also sees by this lock that a claim is under way, and waits for it.
   lock table relay.claims in row exclusive mode;
   -- Try again if other workers claimed all the selected rows first.
@@ -287,7 +287,7 @@ begin
   if current_setting('transaction_read_only')::boolean then
     raise exception using errcode = 'read_only_sql_transaction', message = 'cannot claim messages in a read-only transaction';
   end if;
-  -- This must be the first lock: see lock_outbox in database/migrate.sql.
+  -- This must be the first lock: see lock_tables in database/migrate.sql.
   lock table relay.claims in row exclusive mode;
   v_last_id := coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0);
   if watermarks_of <> v_server or v_last_id < any (watermarks) then

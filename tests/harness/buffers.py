@@ -70,7 +70,7 @@ def quiet_server(postgres):
 @cache
 def pieces_by_name():
     """Each statement's text, split at the placeholders that its caller fills."""
-    files = [file for file in folder().rglob("*.sql") if file.parent.name not in ("migrations", "functions")]
+    files = [file for file in folder().rglob("*.sql") if file.parent.name not in ("upgrades", "functions")]
     topics = [file.relative_to(folder()).with_suffix("").as_posix() for file in files]
     names = [name for topic in topics for name in statement_names(topic)]
     return {name: re.split(r"\{+\w*\}+|[{}]+", statement(name)) for name in names}
@@ -79,8 +79,9 @@ def pieces_by_name():
 @cache
 def growing_objects(tables=GROWING):
     """The names of the growing tables, and of the functions and views that use one, directly or not."""
-    schema = (folder() / "schema.sql").read_text()
-    bodies = re.findall(r"^CREATE (?:FUNCTION|VIEW) relay\.(\w+)(.*?)(?=^(?:CREATE|COMMENT) )", schema, re.S | re.M)
+    schema = "".join(file.read_text() for file in [folder() / "schema.sql", *folder().glob("functions/*.sql")])
+    definition = r"^create (?:or replace )?(?:function|view) relay\.(\w+)(.*?)(?=^(?:create|comment) )"
+    bodies = re.findall(definition, schema, re.S | re.M)
     found = set(tables)
     while more := {name for name, body in bodies if _objects_in(body) & found} - found:
         found |= more

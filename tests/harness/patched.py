@@ -5,8 +5,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from release.function_files import RECOMPILE
-
 ROOT = Path(__file__).parents[2]
 TREE = ("relay", "sinks", "sql")
 
@@ -29,7 +27,4 @@ def patched(changes):
             if text.count(old) != (times[0] if times else 1):
                 raise ValueError(f"{file} has {text.count(old)} times: {old!r}")
             (copy / file).write_text(text.replace(old, new), encoding="utf-8")
-        with max((copy / "sql" / "migrations").iterdir()).open("a", encoding="utf-8") as newest:
-            for file in {file for file, *_ in changes if file.startswith("sql/functions/")}:
-                newest.write((copy / file).read_text(encoding="utf-8") + RECOMPILE)
         yield copy

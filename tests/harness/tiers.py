@@ -50,7 +50,7 @@ CORE = (
     *_files("integration/order", "strict stuck_keys"),
     *_files("integration/process", "delivery lease_margin"),
     *_files("integration/write", "routing"),
-    *_files("integration/database", "schema_file"),
+    "integration/database/test_versions.py::test_each_function_has_one_copy",
     *_files("security", "inventory"),
     *(f"{file}::{name}" for file, name in planted.TESTS.values()),
 )

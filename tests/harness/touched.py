@@ -14,7 +14,7 @@ ROOT = TESTS.parent
 EVERY_PART = tuple(LONG_PARTS)
 DELIVERY = ("engine", "random", "clusters", "commands")
 PARTS_BY_PATH = {
-    "sql/migrations/": ("releases", *DELIVERY),
+    **dict.fromkeys(("sql/schema.sql", "sql/functions/", "sql/upgrades/"), ("releases", *DELIVERY)),
     **dict.fromkeys(("sql/adopt/", "relay/adopt/"), ("cutovers",)),
     **dict.fromkeys(("relay/celery/", "relay/django/", "relay/report/", "clients/"), ("frameworks",)),
     "relay/write/": ("frameworks", "engine", "releases"),

@@ -24,6 +24,7 @@ PUBLIC_MAY_CALL = {
     "relay.bucket_of(text,text,uuid)",
     "relay.names_sinks(text)",
     "relay.schema_version()",
+    "relay.keyless_tables()",
     # These insert as the caller, who needs the right to.
     "relay.publish(text,json,text,jsonb,uuid,text,timestamp with time zone)",
     "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text,"

@@ -1,4 +1,4 @@
-"""The app's migrations: one for each file in `sql/migrations/`, with its name. They are made when Django imports them.
+"""The app's migrations: one for each file in `sql/upgrades/`, with its name. They are made when Django imports them.
 
 So a new SQL file needs no Python file, and `migrate --check` and `showmigrations` still see that an upgrade is due.
 """
@@ -41,7 +41,7 @@ class _Importer(Loader):
     def exec_module(self, module: ModuleType) -> None:
         migration_name = module.__name__.rpartition(".")[2]
         earlier_names = self._names[: self._names.index(migration_name)]
-        module.__file__ = str(folder() / "migrations" / f"{migration_name}.sql")  # Linters of migrations read it.
+        module.__file__ = str(folder() / "upgrades" / f"{migration_name}.sql")  # Linters of migrations read it.
 
         class Migration(migrations.Migration):
             atomic = False  # Indexes are built concurrently.

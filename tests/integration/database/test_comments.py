@@ -11,6 +11,7 @@ from relay.admin import replication
 from relay.database import concurrent, migrations, schema
 from relay.database.connection import Database
 from release.schema_script import schema_script
+from tests.harness.old_schemas import old_schema
 
 FILES = migrations.migrations()
 COMMENTS = """
@@ -28,8 +29,7 @@ def database(database_url):
 
 
 def install(database, version):
-    for text in migrations.steps(FILES[:version]).values():
-        database.connection().execute(text.encode(), prepare=False)
+    database.connection().execute(old_schema(version), prepare=False)
 
 
 def assert_all_name_a_feature(database, among="relay.outbox_jobs"):
@@ -53,16 +53,9 @@ def test_after_an_install_or_upgrade(database, database_url, installed, how):
         elif how == "shipped script":
             conn.execute(schema_script("1.2.3").encode())
         else:
-            conn.execute(migrations.script(FILES[installed:], concurrently=installed > 0).encode())
+            conn.execute(migrations.script(FILES[installed:], concurrently=True).encode())
             concurrent.finish(conn, query_on_new_connection=None)
     assert_all_name_a_feature(database)
-
-
-def test_the_triggers_of_a_rollout(database):
-    install(database, 2)
-    database.run("insert into relay.relays (worker) values ('old')")
-    schema.migrate(database)
-    assert_all_name_a_feature(database, among="rollout_unmark")
 
 
 def test_after_changes_at_run_time(relay_database_url):

@@ -1,7 +1,6 @@
 """Migrations that writers do not feel: no table is read under their locks, and an interrupted build is continued."""
 
 import logging
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
@@ -10,7 +9,6 @@ import psycopg2
 import pytest
 
 from relay import migrate
-from relay.basics.statements import folder
 from relay.database import concurrent, schema
 from relay.database.connection import Database
 from relay.database.migrations import (
@@ -25,7 +23,9 @@ from relay.database.migrations import (
 )
 from relay.errors import DatabaseUnavailable, SchemaMismatch
 from tests.harness.command import Command
+from tests.harness.later_release import later_release
 from tests.harness.observer import observed_writer
+from tests.harness.old_schemas import old_schema
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 
@@ -79,7 +79,7 @@ def scanned_by(conn, texts):
 
 
 def fill_schema(conn, version, rows):
-    scanned_by(conn, [*steps(FILES[:version]).values(), FILL.format(rows=rows)])
+    scanned_by(conn, [old_schema(version).decode(), FILL.format(rows=rows)])
 
 
 @pytest.fixture
@@ -92,9 +92,7 @@ def conn(database_url):
 @pytest.mark.parametrize("rows", [5_000, pytest.param(1_000_000, marks=pytest.mark.long)])
 def test_no_new_migration_scans_a_table_under_its_locks(conn, database_url, rows):
     fill_schema(conn, LAST_SCANNING + 1, rows)
-    scanned = {str(file): scanned_by(conn, steps([file]).values()) for file in FILES[LAST_SCANNING + 1 :]}
-    assert scanned
-    assert {name: tables for name, tables in scanned.items() if tables} == {}
+    assert scanned_by(conn, steps(FILES[LAST_SCANNING + 1 :]).values()) == set()
     assert scanned_by(conn, renewals().values()) == set()
     with closing(Database(database_url, timeout=800)) as database:
         schema.migrate(database)
@@ -108,14 +106,8 @@ def test_an_upgrade_is_in_no_deadlock_with_a_busy_writer(conn, database_url):
         assert schema.migrate(database) == FILES[LAST_SCANNING + 1 :]
 
 
-def test_the_released_migrations_scan_what_the_upgrade_page_says(conn):
-    fill_schema(conn, 22, 5_000)
-    scanned = [scanned_by(conn, steps([file]).values()) for file in FILES[22:25]]
-    assert scanned == [{"outbox", "dead", "stuck_keys"}, {"outbox", "holds"}, {"claims"}]
-
-
 def test_each_way_to_scan_is_noticed(conn):
-    fill_schema(conn, LAST_SCANNING + 1, 5_000)
+    scanned_by(conn, [script(FILES), FILL.format(rows=5_000)])
     for text in (
         "create index on relay.outbox (kind)",
         "alter table relay.outbox add check (id > 0)",
@@ -138,14 +130,7 @@ def test_no_file_has_a_concurrent_statement_that_the_runner_would_miss():
 @pytest.fixture
 def release(relay_database_url, tmp_path, monkeypatch):
     """Gives a function that adds a migration to this release. The first one, `ADDED`, is there already."""
-    files = tmp_path / "release" / "migrations"
-    shutil.copytree(folder() / "migrations", files)
-    shutil.copytree(folder() / "database", files.parent / "database")
-    monkeypatch.setattr("relay.database.migrations.folder", lambda: files.parent)
-
-    def add(text):
-        (files / f"{migrations()[-1].version + 1:04}_more.sql").write_text(text)
-
+    add = later_release(tmp_path, monkeypatch)
     add(ADDED)
     return add
 

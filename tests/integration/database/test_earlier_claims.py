@@ -18,11 +18,9 @@ from relay.claims.row_queue import RowQueue
 from relay.config.load import load
 from relay.database import schema
 from relay.database.connection import Database
-from relay.database.migrations import migrations
-from relay.errors import RelayError
 from relay.maintenance.claim_reaper import reap
+from tests.harness.old_schemas import old_schema
 
-LAST_THAT_MARKED = 7
 TOKEN = UUID("00000000-0000-4000-8000-000000000001")
 GONE = UUID("00000000-0000-4000-8000-000000000002")
 CONFIGURATION = """
@@ -38,11 +36,7 @@ sink = "main"
 def marked(database_url: str) -> str:
     """A database of that release: of six messages two are claimed, and two are marked by a claim that is gone."""
     with psycopg.connect(database_url, autocommit=True) as conn:
-        for migration in migrations():
-            if migration.version <= LAST_THAT_MARKED:
-                conn.execute(migration.text.encode(), prepare=False)
-                record = "insert into relay.migrations (version, name) values (%s, %s)"
-                conn.execute(record, [migration.version, migration.name])
+        conn.execute(old_schema(2))
         conn.execute(
             "insert into relay.outbox (sink, kind, payload) select 'main', 'm', '1' from generate_series(1, 6)"
         )
@@ -75,14 +69,3 @@ def test_it_is_respected_and_freed_when_its_time_is_over(marked: str, tmp_path: 
         (1, 4, (TOKEN,)),
         (2, 4, (TOKEN,)),
     }
-
-
-def test_a_relay_that_still_marks_rows_claims_nothing_once_the_guards_are_gone(marked: str) -> None:
-    mark = "update relay.outbox set claim_token = gen_random_uuid() where id = 6"
-    with closing(Database(marked)) as database:
-        schema.migrate(database)
-        assert database.run(mark) == 1
-        database.run("delete from relay.claims")
-        schema.migrate(database)
-        with pytest.raises(RelayError, match="too old"):
-            database.run(mark)

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
-import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -18,7 +16,7 @@ from psycopg import Connection
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
-from relay.basics.statements import folder, statement
+from relay.basics.statements import folder
 from relay.config.load import load
 from relay.database import schema
 from relay.database.connection import Database
@@ -27,10 +25,10 @@ from relay.errors import RelayError, SchemaMismatch
 from relay.process.worker import new_queue
 from tests.harness.command import SINKS, Command
 from tests.harness.facts import Facts
+from tests.harness.later_release import later_release
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_database
-from tests.servers.proxy import FaultProxy
 
 NEWEST = migrations()[-1]
 
@@ -45,8 +43,8 @@ def session(url: str) -> Iterator[Connection]:
         yield conn
 
 
-def versions(conn: Connection) -> list[int]:
-    return sorted(version for version, _ in conn.execute(statement("database/migrate/applied_migrations")))
+def version(conn: Connection) -> int:
+    return conn.execute("select relay.schema_version()").fetchone()[0]
 
 
 def schema_exists(conn: Connection) -> bool:
@@ -77,15 +75,7 @@ def role(url: str, **settings: str) -> Iterator[str]:
 @pytest.fixture
 def second_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Migration:
     """A release that has one more file: a column."""
-    files = tmp_path / "release" / "migrations"
-    files.mkdir(parents=True)
-    shutil.copytree(folder() / "database", files.parent / "database")
-    for migration in migrations():
-        (files / f"{migration}.sql").write_text(migration.text)
-    added = Migration(NEWEST.version + 1, "more", "alter table relay.outbox add column more integer;\n")
-    (files / f"{added}.sql").write_text(added.text)
-    monkeypatch.setattr("relay.database.migrations.folder", lambda: files.parent)
-    return added
+    return later_release(tmp_path, monkeypatch)("alter table relay.outbox add column more integer;\n")
 
 
 def test_the_first_run_creates_and_the_second_finds_nothing_to_do(database_url: str, tmp_path: Path) -> None:
@@ -110,7 +100,7 @@ def test_five_processes_at_once_one_applies(postgres: str, tmp_path: Path) -> No
             assert sum(f"applied {NEWEST}" in stdout for (stdout, _), _ in ends) == 1
             assert all("is up to date" in stdout for (stdout, _), _ in ends)
             with session(url) as conn:
-                assert versions(conn) == [migration.version for migration in migrations()]
+                assert version(conn) == NEWEST.version
 
 
 @pytest.mark.long
@@ -144,7 +134,7 @@ def test_killed_half_way_leaves_nothing_and_the_next_run_does_it(database_url: s
         )
         assert not schema_exists(witness)
         assert f"applied {NEWEST}" in relay("migrate")
-        assert versions(witness) == [migration.version for migration in migrations()]
+        assert version(witness) == NEWEST.version
 
 
 def dump(url: str) -> str:
@@ -176,9 +166,8 @@ def test_what_psql_makes_of_the_script_is_what_migrate_makes(postgres: str, tmp_
         assert "is up to date" in Command(by_psql, tmp_path)("migrate", "--check")
         assert dump(by_psql) == dump(by_migrate)
         assert len(dump(by_psql)) > 10_000
-        again = psql(file, by_psql)
-        assert again.returncode == 3
-        assert "already exists" in again.stderr
+        assert psql(file, by_psql).returncode == 0
+        assert dump(by_psql) == dump(by_migrate)
 
 
 def test_the_script_of_an_upgrade_has_only_what_follows(
@@ -224,7 +213,7 @@ def test_settings_of_the_role_do_not_matter(database_url: str, tmp_path: Path) -
             database = conn.info.dbname
             conn.execute(SQL("grant create on database {} to {}").format(Identifier(database), Identifier(user)))
             Command(url, tmp_path)("migrate")
-            assert versions(conn) == [migration.version for migration in migrations()]
+            assert version(conn) == NEWEST.version
             conn.execute("drop schema relay cascade")
 
 
@@ -260,15 +249,15 @@ def test_a_missing_schema_is_refused(database_url: str, tmp_path: Path) -> None:
         assert done.stderr.splitlines() == [Facts('no schema "relay" ... relay migrate')]
 
 
-def test_a_failing_file_leaves_nothing(database_url: str, second_file: Migration, tmp_path: Path) -> None:
-    broken = tmp_path / "release" / "migrations" / f"{second_file.version + 1:04}_broken.sql"
-    broken.write_text("create table relay.half (id int);\nselect 1 / 0;\n")
-    with closing(Database(database_url)) as database, session(database_url) as conn:
+def test_a_failing_file_leaves_nothing(relay_database_url: str, second_file: Migration, tmp_path: Path) -> None:
+    broken = tmp_path / "release" / "upgrades" / f"{second_file.version + 1:04}_broken.sql"
+    broken.write_text("select 1 / 0;\n")
+    with closing(Database(relay_database_url)) as database, session(relay_database_url) as conn:
         with pytest.raises(RelayError, match="division by zero"):
             schema.migrate(database)
-        assert not schema_exists(conn)
+        assert version(conn) == NEWEST.version
         broken.unlink()
-        assert len(schema.migrate(database)) == len(migrations())
+        assert schema.migrate(database) == [second_file]
 
 
 def test_a_lock_is_waited_for_shortly_again_and_again_and_writers_pass(
@@ -306,27 +295,6 @@ def test_writers_lose_a_tenth_of_their_time_at_most_while_a_migration_waits(
         assert migration.result(timeout=30) == [second_file]
 
 
-def test_a_distant_migration_gets_its_locks_beside_a_relay_that_polls(
-    relay_database_url: str, second_file: Migration
-) -> None:
-    """Before schema 47, a claim locked the outbox first. Several claims fit into one round trip of the migration."""
-    stop = threading.Event()
-
-    def poll() -> None:
-        with session(relay_database_url) as conn:
-            while not stop.wait(0.02):
-                conn.execute("do $$ begin perform from relay.outbox; lock relay.claims in row exclusive mode; end $$")
-
-    with FaultProxy.before(relay_database_url, 0.1) as proxy, ThreadPoolExecutor(1) as pool:
-        polling = pool.submit(poll)
-        try:
-            with closing(Database(proxy.url(relay_database_url))) as database:
-                assert schema.migrate(database) == [second_file]
-        finally:
-            stop.set()
-        polling.result()
-
-
 @pytest.mark.parametrize("priority", [None, "high"])
 @pytest.mark.parametrize("order", ["none", "key"])
 def test_a_claim_that_waits_for_an_upgrade_does_not_hold_the_outbox(outbox, order, priority):
@@ -357,7 +325,7 @@ def test_an_upgrade_that_waits_for_a_frozen_relay_blocks_no_writer_and_gives_up(
     relay_database_url, second_file, held_lock
 ):
     with session(relay_database_url) as frozen, session(relay_database_url) as writer, ThreadPoolExecutor(1) as pool:
-        writer.execute("""insert into relay.relays (worker, adoptions) values ('frozen', '{"a": {}}')""")
+        writer.execute("""insert into relay.relays (worker, adoptions, schema_version) values ('a', '{"a": {}}', 99)""")
         with closing(Database(relay_database_url, name="relay migrate")) as database, frozen.transaction():
             frozen.execute(held_lock)
             migration = pool.submit(schema.migrate, database, time_limit=0.1)
@@ -365,6 +333,22 @@ def test_an_upgrade_that_waits_for_a_frozen_relay_blocks_no_writer_and_gives_up(
             writer.execute("begin; lock relay.outbox in row exclusive mode nowait; commit")
             with pytest.raises(RelayError):
                 migration.result(timeout=30)
+
+
+def test_an_upgrade_lets_a_statement_pass_that_holds_another_table_and_waits_for_the_outbox(
+    relay_database_url, second_file
+):
+    """The script never retries, and a deadlock would stall the writers for a second."""
+    with session(relay_database_url) as upgrade, session(relay_database_url) as poll, ThreadPoolExecutor(1) as pool:
+        with poll.transaction():
+            poll.execute("select from relay.relays")
+            result = pool.submit(upgrade.execute, script([second_file]).encode())
+            is_pausing = "select from pg_stat_get_activity(%s) where wait_event = 'PgSleep'"
+            with session(relay_database_url) as observer:
+                wait_until(lambda: result.done() or observer.execute(is_pausing, [upgrade.info.backend_pid]).rowcount)
+            poll.execute("select from relay.outbox")
+        result.result()
+        assert version(poll) == second_file.version
 
 
 def test_a_lock_that_is_never_free_ends_in_one_error_that_names_its_holder(
@@ -401,5 +385,5 @@ def test_a_half_built_index_is_found_and_rebuilt(relay_database_url: str, tmp_pa
 
 
 def test_no_two_files_have_a_number() -> None:
-    names = sorted(path.name for path in (folder() / "migrations").iterdir())
+    names = sorted(path.name for path in (folder() / "upgrades").iterdir())
     assert len({int(name[:4]) for name in names}) == len(names)

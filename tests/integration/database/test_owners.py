@@ -5,6 +5,7 @@ import pytest
 
 from relay.database import migrations
 from tests.harness.command import SINKS, Command
+from tests.harness.old_schemas import old_schema
 from tests.servers.postgres import new_cluster, new_database
 
 OWNERS = """
@@ -42,8 +43,7 @@ def sql(role, text):
 
 
 def migrate_as_released(role, after, upto):
-    parts = migrations.steps(migrations.migrations()[after:upto])
-    sql(role, ";\n".join(text for name, text in parts.items() if "owner" not in name))
+    sql(role, old_schema(upto, after).decode())
 
 
 def assert_the_owner_works(owner):

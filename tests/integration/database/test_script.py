@@ -135,7 +135,7 @@ def test_no_setting_of_the_transaction_around_it_is_changed(database_url: str, s
 
 
 def test_a_script_that_fails_leaves_nothing_without_a_transaction_too(database_url: str, script: str) -> None:
-    broken = script.replace("execute $v2$", "perform 1 / 0; execute $v2$")
+    broken = script.replace("execute $rights$", "perform 1 / 0; execute $rights$")
     with psycopg.connect(database_url, autocommit=True) as conn:
         with pytest.raises(psycopg.errors.DivisionByZero):
             conn.execute(broken.encode())

@@ -9,6 +9,7 @@ import pytest
 from relay.basics.statements import statement
 from relay.database import migrations
 from sinks.basics.patterns import like, matches
+from tests.harness.old_schemas import old_schema
 from tests.harness.ordered import ordered_sink
 
 ID = uuid4()
@@ -69,7 +70,7 @@ def test_an_isolation_level_that_cannot_see_new_claims(conn):
 def test_a_role_with_grants_of_its_own_gets_the_shared_functions(database_url):
     files, role = migrations.migrations(), f"own_{uuid4().hex}"
     with closing(psycopg.connect(database_url)) as conn:  # Nothing is committed, so no role stays behind.
-        conn.execute(";\n".join(migrations.steps(files[:37]).values()).encode())
+        conn.execute(old_schema(37))
         conn.execute(f"create role {role}; grant usage on schema relay to {role}")
         for objects in ("tables", "functions"):
             conn.execute(f"grant all on all {objects} in schema relay to {role}")

@@ -10,21 +10,12 @@ import pytest
 from relay.basics.statements import statement
 from relay.database import migrations
 from release.schema_script import schema_script
+from tests.harness.catalog import catalog
+from tests.harness.old_schemas import LAST, old_schema
 from tests.servers.base import wait_until
-from tests.servers.postgres import new_database
 
 SCRIPT = schema_script("1.2.3")
 FILES = migrations.migrations()
-QUICK = (0, 25)
-CATALOG = """
-select pg_get_functiondef(oid) || coalesce(proacl::text, '') from pg_proc where pronamespace = 'relay'::regnamespace
- union select concat_ws(' ', c.relname, c.relacl, a.attname, a.atttypid::regtype, a.attacl, pg_get_indexdef(c.oid))
-         from pg_class c join pg_attribute a on a.attrelid = c.oid and not a.attisdropped
-        where c.relnamespace = 'relay'::regnamespace
- union select pg_get_constraintdef(oid) from pg_constraint where connamespace = 'relay'::regnamespace
- union select pg_get_triggerdef(oid) from pg_trigger where not tgisinternal
- union select version || name from relay.migrations
-"""
 
 
 def run(url, *scripts):
@@ -34,15 +25,12 @@ def run(url, *scripts):
         return set(cursors[-1].fetchall()) if cursors[-1].description else None
 
 
-@pytest.mark.parametrize(
-    "installed", [pytest.param(one, marks=[pytest.mark.long] * (one not in QUICK)) for one in range(len(FILES))]
-)
-def test_from_any_version(postgres, database_url, installed):
-    start = ";\n".join(migrations.steps(FILES[:installed]).values()) or "select"
-    with new_database(postgres) as other:
-        expected = run(other, start, migrations.script(FILES[installed:]), CATALOG)
-    assert run(database_url, start, SCRIPT, CATALOG) == expected
-    assert run(database_url, SCRIPT, CATALOG) == expected
+@pytest.mark.parametrize("installed", [0, 25, LAST])
+def test_from_any_version(database_url, relay_database_url, installed):
+    run(database_url, old_schema(installed).decode())
+    for _ in range(2):
+        run(database_url, SCRIPT)
+        assert catalog(database_url) == catalog(relay_database_url)
 
 
 def test_applications_that_start_together_do_not_collide(database_url):
@@ -61,10 +49,10 @@ def test_a_current_or_newer_schema_is_neither_changed_nor_locked(relay_database_
     with psycopg.connect(relay_database_url) as writer:
         writer.execute("select relay.publish('kind', '{}')")
         for version in (len(FILES), len(FILES) + 1):
-            before = run(
-                relay_database_url, statement("database/migrate/record_version").format(version=version), CATALOG
-            )
-            assert run(relay_database_url, SCRIPT, CATALOG) == before
+            run(relay_database_url, statement("database/migrate/record_version").format(version=version))
+            before = catalog(relay_database_url)
+            run(relay_database_url, SCRIPT)
+            assert catalog(relay_database_url) == before
 
 
 def test_it_has_nothing_that_a_migration_tool_takes_for_its_own_syntax():

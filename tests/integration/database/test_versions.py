@@ -1,17 +1,23 @@
-"""Which version a schema has: after a dump or a truncation, and when it is newer than this release."""
+"""Which version a schema has, and which relays may run on it."""
 
 import json
+import re
+from collections import Counter
 from contextlib import closing
 
 import psycopg
 import pytest
 
 from relay import migrate
-from relay.basics.statements import statement
+from relay.basics.statements import folder, statement
 from relay.database import schema
 from relay.database.connection import Database
-from relay.database.migrations import LAST_LISTED, applied_versions, migrations, steps
+from relay.database.migrations import OLDEST_SCHEMA, installed_version, migrations, script
+from relay.errors import ActionRequired
 from tests.harness.command import SINKS, Command
+from tests.harness.facts import Facts
+from tests.harness.old_schemas import LAST, old_schema
+from tests.servers.base import autocommit
 
 NEWEST = migrations()[-1].version
 TRUNCATE_ALL = """
@@ -20,18 +26,24 @@ do $$ begin
              from pg_class where relnamespace = 'relay'::regnamespace and relkind in ('r', 'p'));
 end $$
 """
+RELAY = """
+insert into relay.relays (worker, host, version, schema_version, seen_at) values (%s, %s, %s, %s, now() - %s::interval)
+"""
+TOKEN_OF_SCHEMA_2 = "0badcafe-0000-8000-8000-01a2a7a0c800"
+"""It ends with a time in October 2026."""
 
 
-def test_every_version_is_told_from_its_objects(database_url):
+def version_of(conn):
+    return installed_version(lambda sql: conn.execute(sql).fetchall())
+
+
+@pytest.mark.parametrize("version", [2, 20, 21, LAST])
+def test_a_version_is_told_with_and_without_its_rows(database_url, version):
     with psycopg.connect(database_url) as conn:
-        for migration in migrations():
-            for name, text in steps(migrations()).items():
-                if name.endswith(f"v{migration.version}"):
-                    conn.execute(text.encode())
-            with conn.transaction(force_rollback=True):
-                conn.execute("truncate relay.migrations")
-                found = applied_versions(lambda sql: conn.execute(sql).fetchall())
-            assert found == set(range(1, migration.version + 1))
+        conn.execute(old_schema(version))
+        assert version_of(conn) == version
+        conn.execute("truncate relay.migrations")
+        assert version_of(conn) == version
 
 
 def test_a_test_cleaner_may_truncate_every_table(relay_database_url, tmp_path):
@@ -45,9 +57,8 @@ def test_a_test_cleaner_may_truncate_every_table(relay_database_url, tmp_path):
         conn.execute("select relay.publish('order.made', '1')")
         assert conn.execute("select sink from relay.outbox").fetchall() == [("orders",)]
         assert relay("migrate") == f'schema "relay" is up to date: version {NEWEST}\n'
-        assert conn.execute("select count(*), relay.schema_version() from relay.migrations").fetchall() == [
-            (LAST_LISTED, NEWEST)
-        ]
+        versions = conn.execute("select version, relay.schema_version() from relay.migrations").fetchall()
+        assert versions == [(OLDEST_SCHEMA, NEWEST)]
 
 
 def test_a_later_compatible_schema_is_used_and_left_alone(relay_database_url, tmp_path):
@@ -65,7 +76,73 @@ def test_a_later_compatible_schema_is_used_and_left_alone(relay_database_url, tm
                 "applied": [],
                 "newer": True,
             }
+        for files in (migrations(), migrations()[-1:], []):
+            conn.execute(script(files).encode())
+        assert version_of(conn) == NEWEST + 1
         assert conn.execute("select has_function_privilege('public', 'relay.later()', 'execute')").fetchone() == (True,)
+
+
+def test_a_script_refuses_another_version(database_url):
+    with autocommit(database_url) as conn:
+        conn.execute(old_schema(45))
+        for after in (0, 43, 47):
+            with pytest.raises(psycopg.errors.RaiseException, match=r"(?s)has version 45.*--after 45"):
+                conn.execute(script(migrations()[after:]).encode())
+        assert version_of(conn) == 45
+
+
+@pytest.mark.parametrize("how", ["command", "script"])
+def test_an_upgrade_waits_until_the_old_relays_have_stopped(database_url, how):
+    with autocommit(database_url) as conn, closing(Database(database_url)) as database:
+
+        def upgrade():
+            return schema.migrate(database) if how == "command" else database.run(script(migrations()[LAST:]))
+
+        conn.execute(old_schema(LAST))
+        conn.execute(RELAY, ["a", "current", "1.25.2", OLDEST_SCHEMA, "0 s"])
+        conn.execute(RELAY, ["b", "gone", "1.19.1", 47, "1 min"])
+        conn.execute(RELAY, ["c", "web-1", "1.23.3", OLDEST_SCHEMA - 1, "-1 h"])
+        conn.execute(RELAY, ["d", "web-2", "0.1.0", None, "-1 h"])
+        with pytest.raises(ActionRequired) as refusal:
+            upgrade()
+        assert str(refusal.value) == Facts("1.24 ... changed: web-1 (1.23.3), web-2 (0.1.0). Stop ... 1.25.2")
+        assert version_of(conn) == LAST
+        conn.execute("delete from relay.relays where host like 'web-%'")
+        upgrade()
+        assert version_of(conn) == NEWEST
+
+
+@pytest.mark.parametrize("table", ["claims", "outbox", "dead"])
+def test_a_kafka_token_of_schema_2_stops_a_later_upgrade_too(database_url, table):
+    rows = {
+        "claims": "(sink, token, worker, claimed_at, locked_until, ids) values (%s, %s, 'w', now(), now(), '{1}')",
+        "outbox": "(sink, prior_tokens, kind, payload) values (%s, array[%s::uuid], 'a', '1')",
+        "dead": "(sink, prior_tokens, id, shard, kind, message_id, attempts, error, created_at) values"
+        " (%s, array[%s::uuid], nextval('relay.outbox_id_seq'), 0, 'a', gen_random_uuid(), 1, 'no', now())",
+    }
+    tokens = {
+        "old": TOKEN_OF_SCHEMA_2,
+        "current": "0badcafe-0000-8000-8000-00000abc0001",
+        "redis": TOKEN_OF_SCHEMA_2.replace("-8000-", "-4000-", 1),
+    }
+    with autocommit(database_url) as conn, closing(Database(database_url)) as database:
+        conn.execute(old_schema(LAST))
+        conn.execute("create function relay.publish_v1() returns uuid return null::uuid")  # It has had schema 2.
+        conn.cursor().executemany(f"insert into relay.{table} {rows[table]}", tokens.items())
+        with pytest.raises(ActionRequired, match=r"changed: old\. .*relay run --drain"):
+            schema.migrate(database)
+        conn.execute(f"delete from relay.{table} where sink = 'old'")
+        assert schema.migrate(database) == migrations()[LAST:]
+
+
+def test_each_function_has_one_copy(relay_database_url):
+    text = "".join(file.read_text() for file in folder().rglob("*.sql"))
+    written = Counter(re.findall(r"create (?:or replace )?function relay\.(\w+)", text))
+    with psycopg.connect(relay_database_url) as conn:
+        names = conn.execute("select proname from pg_proc where pronamespace = 'relay'::regnamespace")
+        installed = Counter(name for (name,) in names)
+    # This one holds data, which an upgrade has to keep.
+    assert written == installed + Counter(["keyless_tables"])
 
 
 def test_an_object_that_is_in_the_way_is_named(relay_database_url):

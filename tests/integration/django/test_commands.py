@@ -10,6 +10,7 @@ import pytest
 from relay.database import migrations
 from tests.harness.django_site import PROJECT, Site, database_settings, every_django
 from tests.harness.installations import ROOT, Installation
+from tests.harness.old_schemas import old_schema
 from tests.servers.base import free_port, wait_until
 from tests.servers.postgres import new_database
 
@@ -62,8 +63,7 @@ def install_older(site, version):
     """Give the database the schema, and Django's record of migrations, of an earlier release."""
     files = migrations.migrations()[:version]
     with psycopg.connect(site.url) as conn:
-        for text in migrations.steps(files).values():
-            conn.execute(text.encode())
+        conn.execute(old_schema(version))
     site.manage("migrate", "relay", str(files[-1]), "--fake")
 
 

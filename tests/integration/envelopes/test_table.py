@@ -17,9 +17,9 @@ from psycopg.sql import SQL, Identifier
 
 from relay import migrate
 from relay.database.connection import Database
-from relay.database.migrations import migrations, steps
 from relay.telemetry.source_tables import read_source_tables
 from tests.harness.command import Command
+from tests.harness.old_schemas import old_schema
 from tests.servers.debezium import Routed, consumed
 from tests.servers.kafka import mock_cluster
 from tests.servers.postgres import every_postgres
@@ -344,8 +344,7 @@ def test_a_missing_column_or_a_wrong_argument_is_named(conn):
 def test_an_upgrade_fails_no_insert_into_a_table_without_a_key(database_url):
     columns = "(id uuid default gen_random_uuid(), aggregate_id text, type text default 'Paid', payload json)"
     with psycopg.connect(database_url, autocommit=True) as conn:
-        for step in steps(migrations()[:21]).values():
-            conn.execute(step)
+        conn.execute(old_schema(21))
         conn.execute(f"create table outbox {columns} partition by list (type)")
         attach(conn)
         with conn.transaction():

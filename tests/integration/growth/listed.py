@@ -90,12 +90,7 @@ NOT_RUN = {
     ),
     **_each(
         "It changes the schema, or restores it.",
-        *(
-            f"database/migrate/{name}"
-            for name in ("after_0003", "before_0008", "after_0008", "before_0016", "end_autovacuum")
-        ),
-        *(f"database/migrate/{name}" for name in ("begin_rollout", "end_rollout", "lock_outbox")),
-        "database/migrate/lock_outbox_before_0033",
+        *(f"database/migrate/{name}" for name in ("end_autovacuum", "lock_tables", "refuse_old_tokens")),
         *(f"admin/replication/{name}" for name in ("create_index", "prepare", "finish", "partial_publications")),
         *("admin/restore/advance_ids", "admin/empty/truncate"),
     ),

@@ -9,8 +9,8 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from relay.database.migrations import migrations, steps
 from tests.harness.command import Command
+from tests.harness.old_schemas import old_schema
 from tests.servers.postgres import every_postgres
 
 PAGE = (Path(__file__).parents[3] / "docs/guides/erase.md").read_text(encoding="utf-8")
@@ -73,9 +73,7 @@ def test_an_upgrade_removes_content_and_later_tables_get_none(database_url, owne
     url = owner if by == "owner" else database_url
     relay = Command(url, tmp_path)
     with psycopg.connect(url, autocommit=True) as conn, psycopg.connect(database_url, autocommit=True) as admin:
-        with conn.transaction():
-            for text in steps(migrations()[:25]).values():
-                conn.execute(text.encode())
+        conn.execute(old_schema(25))
         conn.execute(FILL)
         assert {("outbox", "key"), ("dead", "body"), ("history_batches", "headers")} <= copies(admin)
         relay("migrate")

@@ -140,7 +140,7 @@ def test_migration_linter_passes(shop, broker):
     shop.python = python_with(None, *CELERY_5_6, "django-migration-linter")
     shop.settings["INSTALLED_APPS"] = ["relay.django", "django_migration_linter"]
     said = shop.manage("lintmigrations", "--cache-path", "cache", "--warnings-as-errors").stdout
-    assert len(re.findall(r"\(relay, \w+\)\.\.\. OK\n", said)) == len([*ROOT.glob("sql/migrations/*.sql")])
+    assert len(re.findall(r"\(relay, \w+\)\.\.\. OK\n", said)) == len([*ROOT.glob("sql/upgrades/*.sql")])
     assert not has_schema(shop)
 
 

@@ -1,0 +1,1 @@
+-- The first release had schema 2, so no upgrade runs this step or the next. The files give their names to Django's migrations.

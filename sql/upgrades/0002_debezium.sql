@@ -1,0 +1,1 @@
+-- See 0001_trunk.sql.
