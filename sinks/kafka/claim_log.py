@@ -108,7 +108,7 @@ class ClaimLog:
         timestamp by the database's clock, in milliseconds since 1970.
         """
         value = committed.to_text().encode()
-        return KafkaRecord(self.topic, value, token.bytes, time_ms, [], len(value) + 128, self._partition(token))
+        return KafkaRecord(self.topic, value, token.bytes, time_ms, [], len(value) + 128, log_position(token).partition)
 
     def check(self, report: DeliveryReport) -> None:
         """Raise `SinkUnavailable` if a commit record's delivery report has an error of the topic, the cluster or the
@@ -131,20 +131,11 @@ class ClaimLog:
         tokens_by_partition: dict[int, list[UUID]] = {}
         for token in tokens:
             if not self.forgotten(token):
-                tokens_by_partition.setdefault(self._partition(token), []).append(token)
+                tokens_by_partition.setdefault(log_position(token).partition, []).append(token)
         commit_records: dict[UUID, CommitRecord] = {}
         for partition, partition_tokens in tokens_by_partition.items():
             commit_records |= self._find_in_partition(partition, partition_tokens, deadline, wait)
         return commit_records
-
-    def _partition(self, token: UUID) -> int:
-        return log_position(token).partition
-
-    def _start_offset(
-        self, consumer: Consumer, topic_partition: TopicPartition, tokens: list[UUID], deadline: Deadline
-    ) -> int:
-        """Return an offset at or before the first record of these tokens."""
-        return min(log_position(token).offset for token in tokens)
 
     def _find_in_partition(
         self, partition: int, tokens: list[UUID], deadline: Deadline, wait: bool
@@ -153,7 +144,7 @@ class ClaimLog:
         keys = {token.bytes: token for token in tokens}
         with self._consumer("read_uncommitted") as consumer:
             first_offset, end = watermarks(consumer, topic_partition, max(0.1, deadline.left))
-            start = max(first_offset, self._start_offset(consumer, topic_partition, tokens, deadline))
+            start = max(first_offset, min(log_position(token).offset for token in tokens))
             records = [(offset, key) for offset, key, _ in self._read(consumer, partition, start, end, keys, deadline)]
         self._log_trimmed(set(tokens) - {keys[key] for _, key in records}, first_offset)
         offsets = [offset for offset, _ in records]

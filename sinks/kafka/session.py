@@ -14,7 +14,6 @@ from sinks.kafka.claim_log import ClaimLog
 from sinks.kafka.client import Deadline, KafkaClient
 from sinks.kafka.commit_record import NOTHING_SENT, CommitRecord, identity_of
 from sinks.kafka.errors import as_outage, describe, error_of, log
-from sinks.kafka.legacy_claim_log import LegacyClaimLog, is_legacy
 from sinks.kafka.options import shorten_transactions
 from sinks.kafka.topics import Admin
 
@@ -99,21 +98,18 @@ class TransactionSession:
 class ClaimHistory:
     """Finds out which messages a claim has already committed to Kafka, and caches these commit records.
 
-    It does so for the sender's own claims, and for earlier claims of the same messages, which it also revokes. `legacy`
-    is the claim log of database schema 2. `take_over` opens a transactional producer for a sender identity, which
-    fences that identity's previous producer.
+    It does so for the sender's own claims, and for earlier claims of the same messages, which it also revokes.
+    `take_over` opens a transactional producer for a sender identity, which fences that identity's previous producer.
     """
 
     def __init__(
         self,
         admin: Admin,
         claim_log: ClaimLog,
-        legacy: LegacyClaimLog,
         take_over: Callable[[bytes, Deadline], TransactionSession],
     ) -> None:
         self._admin = admin
         self._claim_log = claim_log
-        self._legacy = legacy
         self._take_over = take_over
         self._cache: dict[UUID, CommitRecord] = {}
         """The cached commit records: those of this session's claims, and final ones of other claims."""
@@ -137,7 +133,7 @@ class ClaimHistory:
         it has none. Raises `SinkUnavailable` if the claim log cannot be read.
         """
         if token not in self._cache:
-            self.remember(token, _find(self._claim_log, token, deadline))
+            self.remember(token, self._find(token, deadline))
         return self._cache[token]
 
     def decide_earlier(self, state: BatchState) -> None:
@@ -177,36 +173,32 @@ class ClaimHistory:
         deadline = state.deadline.part(LOOKUP_SHARE)
         with as_outage():
             self._claim_log.prepare(deadline)
-            legacy_tokens = {token for token in tokens if is_legacy(token, self._claim_log)}
             # Do not wait for open transactions. They may belong to these claims, which are revoked only below.
-            records = self._claim_log.find(set(tokens) - legacy_tokens, deadline, wait=False)
-            if legacy_tokens:
-                self._legacy.prepare(deadline)
-                records |= self._legacy.find(legacy_tokens, deadline, wait=False)
+            records = self._claim_log.find(tokens, deadline, wait=False)
             for token in tokens:
                 record = records.get(token, NOTHING_SENT)
-                claim_log = self._legacy if token in legacy_tokens else self._claim_log
                 if not record.final and identity_of(token) == identity_of(state.batch.token):
                     # The claim is this sender's own, so opening the session has already ended its open transaction.
-                    record = _find(claim_log, token, deadline)
+                    record = self._find(token, deadline)
                 elif not record.final:
-                    record = self._revoke(claim_log, token, state.now_ms, deadline)
+                    record = self._revoke(token, state.now_ms, deadline)
                 commit_records[token] = record
                 self.remember(token, record)
 
-    def _revoke(self, claim_log: ClaimLog, token: UUID, now_ms: int, deadline: Deadline) -> CommitRecord:
+    def _revoke(self, token: UUID, now_ms: int, deadline: Deadline) -> CommitRecord:
         """Revoke a claim: fence its sender, and commit its commit record again with `closed` set. Return that record.
 
         Nothing is written if the record is already final, or was lost with its topic; a lost one counts as nothing
         sent. `now_ms` is the new record's timestamp.
         """
+        claim_log = self._claim_log
         session = self._take_over(identity_of(token), deadline)
         try:
             if claim_log.forgotten(token):
                 template = "topic %s no longer has the record of claim %s: its messages may arrive twice"
                 log.warning(template, claim_log.topic, token, code="kafka_claim_forgotten")
                 return NOTHING_SENT.close()
-            commit_record = _find(claim_log, token, deadline)
+            commit_record = self._find(token, deadline)
             if commit_record.final:
                 return commit_record
             session.begin()
@@ -220,6 +212,5 @@ class ClaimHistory:
         finally:
             session.end()
 
-
-def _find(claim_log: ClaimLog, token: UUID, deadline: Deadline) -> CommitRecord:
-    return claim_log.find([token], deadline).get(token, NOTHING_SENT)
+    def _find(self, token: UUID, deadline: Deadline) -> CommitRecord:
+        return self._claim_log.find([token], deadline).get(token, NOTHING_SENT)

@@ -41,7 +41,6 @@ from sinks.kafka.comparison.habits import read_habits
 from sinks.kafka.comparison.report import compare
 from sinks.kafka.doctor import ClusterChecks, schema_findings
 from sinks.kafka.errors import describe, never_arrived
-from sinks.kafka.legacy_claim_log import legacy_topic
 from sinks.kafka.listeners import naming_unreachable_listener
 from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
 from sinks.kafka.reader import LagReader, TopicReader
@@ -101,10 +100,7 @@ class KafkaSink(
         self.largest = None if self._encoder else int(self.options["message.max.bytes"])
         self._classifier = classifier = ReportClassifier(self.options)
         self._claims_topic = claims = config.options.claims_topic.replace("{sink}", config.name)
-        legacy = legacy_topic(config.options.claims_topic)
-        self._sender = (
-            TransactionalSender(classifier, config.name, claims, legacy) if self.fenced else PlainSender(classifier)
-        )
+        self._sender = TransactionalSender(classifier, config.name, claims) if self.fenced else PlainSender(classifier)
 
     @classmethod
     def defaults(cls, options: KafkaOptions) -> Mapping[str, Any]:

@@ -29,7 +29,6 @@ from sinks.kafka.classifier import ReportClassifier
 from sinks.kafka.client import Deadline
 from sinks.kafka.commit_record import NOTHING_SENT, TokenMaker, identity_of
 from sinks.kafka.errors import ErrorClass, as_outage, describe, error_class, error_of
-from sinks.kafka.legacy_claim_log import DEFAULT_TOPIC, LegacyClaimLog
 from sinks.kafka.session import ClaimHistory, CommitInDoubt, TransactionSession
 
 MAX_STALLED_TRANSACTIONS: Final = 3
@@ -41,17 +40,15 @@ POSITION_REFRESH_S: Final = 60.0
 class TransactionalSender:
     """Sends batches in Kafka transactions, so that read_committed consumers see each message once.
 
-    `sink` is the sink's name, which is part of every transactional id. `topic` is the claim log's topic, and
-    `legacy_topic` the one that relays of database schema 2 used.
+    `sink` is the sink's name, which is part of every transactional id. `topic` is the claim log's topic.
     """
 
-    def __init__(self, classifier: ReportClassifier, sink: str, topic: str, legacy_topic: str = DEFAULT_TOPIC) -> None:
+    def __init__(self, classifier: ReportClassifier, sink: str, topic: str) -> None:
         self._classifier = classifier
         self._take_over = partial(TransactionSession, sink, classifier.options)
         self._tokens = TokenMaker()
         self._claim_log = ClaimLog(classifier.admin, classifier.options, topic)
-        legacy_log = LegacyClaimLog(classifier.admin, classifier.options, legacy_topic)
-        self._history = ClaimHistory(classifier.admin, self._claim_log, legacy_log, self._take_over)
+        self._history = ClaimHistory(classifier.admin, self._claim_log, self._take_over)
         self._refresh_at = 0.0
         self._session: TransactionSession | None = None
         self._session_key: tuple[object, ...] = ()
