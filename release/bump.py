@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import sys
 from datetime import UTC, datetime
@@ -9,38 +10,55 @@ from pathlib import Path
 from typing import Final
 
 from release.copies import write_version
-from release.version import ROOT, next_patch, released
+from release.version import ROOT, commits_since_release, current, is_candidate, next_version, released
 
-UNRELEASED: Final = "\n## Unreleased\n"
+UNRELEASED: Final = "## Unreleased"
+VERSION_FORM: Final = re.compile(r"(0|[1-9][0-9]*)\.(0|[1-9][0-9]*)\.(0|[1-9][0-9]*)(?:rc([1-9][0-9]*))?")
 
 
 def heading(root: Path, version: str) -> str:
     """Return the changelog's heading for a version with the migrations of this tree, without its date."""
-    schema = max(int(file.name[:4]) for file in (root / "sql" / "migrations").glob("*.sql"))
+    schema = max(int(file.name[:4]) for file in (root / "sql" / "upgrades").glob("*.sql"))
     return f"## {version} (schema {schema})"
 
 
+def first_heading(changelog: str) -> str:
+    return next(line for line in changelog.splitlines() if line.startswith("## "))
+
+
 def bump(root: Path, version: str | None = None) -> str:
-    """Write a new version, by default the next patch release, and return it.
+    """Write a new version, by default the next patch release or the next candidate, and return it.
+
+    The candidates of a release share its entry in the changelog, which gets the new heading each time.
 
     Raises:
-        ValueError: the version is malformed or not higher, or the changelog does not say what is new.
+        ValueError: the version is malformed or not higher, the changelog does not say what is new, or a change of the
+            schema has no upgrade.
     """
     last = released(root)
-    version = version or next_patch(last)
-    if not re.fullmatch(r"((0|[1-9][0-9]*)\.){2}(0|[1-9][0-9]*)", version) or _numbers(version) <= _numbers(last):
-        raise ValueError(f"expected a version above {last}, such as {next_patch(last)}, got {version}")
+    if version is None and is_candidate(last) and current(root) == last:
+        raise ValueError(f"no commit has changed a shipped file since {last}")
+    version = version or next_version(last)
+    if not VERSION_FORM.fullmatch(version) or _sort_key(version) <= _sort_key(last):
+        raise ValueError(f"expected a version above {last}, such as {next_version(last)}, got {version}")
     changelog = (root / "CHANGELOG.md").read_text(encoding="utf-8")
-    if UNRELEASED not in changelog:
-        raise ValueError(f"CHANGELOG.md: first say what is new, under the heading {UNRELEASED.strip()!r}")
+    first = first_heading(changelog)
+    if is_candidate(last) and first == UNRELEASED:
+        raise ValueError(f"CHANGELOG.md: rewrite the entry of {last}, instead of adding the heading {UNRELEASED!r}")
+    if not is_candidate(last) and first != UNRELEASED:
+        raise ValueError(f"CHANGELOG.md: first say what is new, under the heading {UNRELEASED!r}")
+    has_same_schema = heading(root, last) in changelog
+    if has_same_schema and commits_since_release(root, "sql/schema.sql", "sql/functions"):
+        raise ValueError(f"the schema has changed since {last}: add a file to sql/upgrades/, or no database gets that")
     write_version(root, version)
-    dated = f"\n{heading(root, version)} - {datetime.now(UTC).date()}\n"
-    (root / "CHANGELOG.md").write_text(changelog.replace(UNRELEASED, dated), encoding="utf-8")
+    dated = f"{heading(root, version)} - {datetime.now(UTC).date()}"
+    (root / "CHANGELOG.md").write_text(changelog.replace(first, dated, 1), encoding="utf-8")
     return version
 
 
-def _numbers(version: str) -> list[int]:
-    return [int(part) for part in version.split(".")]
+def _sort_key(version: str) -> list[float]:
+    numbers, _, candidate = version.partition("rc")
+    return [*map(int, numbers.split(".")), int(candidate) if candidate else math.inf]
 
 
 if __name__ == "__main__":

@@ -16,8 +16,8 @@ COPIES: Final = (
 
 
 def semver(version: str) -> str:
-    """Return a version as Helm wants it: SemVer spells a development version with a hyphen."""
-    return version.replace(".dev", "-dev.")
+    """Return a version as Helm wants it: SemVer puts a hyphen before a candidate or a development version."""
+    return re.sub(r"\.?(rc|dev)", r"-\1.", version)
 
 
 def write_version(root: Path, version: str) -> None:

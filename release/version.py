@@ -1,8 +1,9 @@
 """The version of a source tree. The package's build runs this file, so it imports only the standard library.
 
 The file `VERSION` has the number of the last release. A later commit that changes what we ship is a development
-version of the next one: the third after 1.4.0 is 1.4.1.dev3. A tree without git history, such as an archive, a shallow
-clone or the context of an image, has only that file. So a test requires that the tip of main is a release.
+version of the next one: the third after 1.4.0 is 1.4.1.dev3, and after the candidate 2.0.0rc1 it is 2.0.0rc2.dev3. A
+tree without git history, such as an archive, a shallow clone or the context of an image, has only that file. So a test
+requires that the tip of main is a release.
 
 Git tags cannot supply the version, because a tree may lack them. The gem and the Helm chart are used straight from a
 checkout, where no build step could compute one.
@@ -35,19 +36,26 @@ def released(root: Path = ROOT) -> str:
     return (root / "VERSION").read_text(encoding="utf-8-sig").strip()
 
 
-def next_patch(version: str) -> str:
-    """Return the smallest version of a release after this one."""
-    major, minor, patch = version.split(".")
-    return f"{major}.{minor}.{int(patch) + 1}"
+def is_candidate(version: str) -> bool:
+    return "rc" in version
+
+
+def next_version(version: str) -> str:
+    """Return the next candidate after a candidate, and the next patch release after any other version."""
+    separator = "rc" if is_candidate(version) else "."
+    start, _, number = version.rpartition(separator)
+    return f"{start}{separator}{int(number) + 1}"
 
 
 def current(root: Path = ROOT) -> str:
     """Return the version of the commit that is checked out."""
-    changes = _commits_since_release(root)
-    return f"{next_patch(released(root))}.dev{changes}" if changes else released(root)
+    changes = commits_since_release(root, ".", *(f":(exclude){path}" for path in NOT_SHIPPED))
+    return f"{next_version(released(root))}.dev{changes}" if changes else released(root)
 
 
-def _commits_since_release(root: Path) -> int:
+def commits_since_release(root: Path, *pathspecs: str) -> int:
+    """Return the number of commits after the last release that change these paths; 0 without a git history."""
+
     def git(*arguments: str) -> str:
         return subprocess.run(["git", *arguments], cwd=root, capture_output=True, text=True, check=True).stdout.strip()
 
@@ -58,7 +66,6 @@ def _commits_since_release(root: Path) -> int:
         if git("show", "HEAD:VERSION") != released(root):
             return 0  # The release is not committed yet.
         release = git("log", "-1", "--no-show-signature", "--format=%H", "--", "VERSION")
-        shipped = [".", *(f":(exclude){path}" for path in NOT_SHIPPED)]
-        return int(git("rev-list", "--count", "--full-history", f"{release}..HEAD", "--", *shipped))
+        return int(git("rev-list", "--count", "--full-history", f"{release}..HEAD", "--", *pathspecs))
     except (OSError, subprocess.CalledProcessError):  # There is no git, or it refuses a folder of another user.
         return 0

@@ -67,5 +67,6 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          gh release create "v$(cat VERSION)" dist/* --target "$GITHUB_SHA" \
+          is_candidate=$(grep -q rc VERSION && echo true || echo false)
+          gh release create "v$(cat VERSION)" dist/* --target "$GITHUB_SHA" --prerelease="$is_candidate" \
             --notes "See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_SHA/CHANGELOG.md)."

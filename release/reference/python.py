@@ -42,7 +42,7 @@ NAMES: Final = {
 """The names on the page, in its order, by module."""
 
 _LEFT_OUT: Final = re.compile(
-    r"\w+\.(_(?!_init__).*|test_.*|model_config)|(Batch|Message)\.__init__|Sink\.hand_over_s|bind\.conn"
+    r"\w+\.(_(?!_init__).*|test_.*|model_config)|(Batch|Message)\.__init__|bind\.conn"
     r"|(Event|Job|Celery)\..*|OutboxBackend\.(save_metadata|outbox_database)"
     r"|SinkContract\.(opened|arrived|assert_arrived|outcomes_or_error)"
 )

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from release.version import next_patch, released
+from release.version import next_version, released
 from tests.compat.releases import COMMITS
 from tests.harness.installations import (
     ROOT,
@@ -165,4 +165,4 @@ def test_the_next_commit_replaces_the_installed_one(installer, source, tmp_path,
     with (checkout / "relay" / "__init__.py").open("a") as file:
         file.write("NEW = True\n")
     commit_all(checkout)
-    assert install(tmp_path / "second") == [f"{next_patch(released())}.dev1", "True"]
+    assert install(tmp_path / "second") == [f"{next_version(released())}.dev1", "True"]

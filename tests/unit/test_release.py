@@ -10,7 +10,7 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from release.bump import bump
-from release.copies import COPIES, write_version
+from release.copies import COPIES, semver, write_version
 from release.is_released import problem
 from release.version import ROOT, current, released
 from tests.harness.installations import EXTRAS, PYPROJECT, commit_all, git_url
@@ -22,7 +22,7 @@ FILES = sorted({"VERSION", *(name for name, _ in COPIES)})
 @pytest.fixture
 def tree(tmp_path) -> Path:
     """A folder with the files that a release changes."""
-    for name in [*FILES, "sql/migrations/0001_trunk.sql"]:
+    for name in [*FILES, "sql/upgrades/0001_trunk.sql"]:
         (tmp_path / "tree" / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / "tree" / name)
     (tmp_path / "tree" / "CHANGELOG.md").write_text("# Changelog\n\n## Unreleased\n\n- A fix.\n")
@@ -44,7 +44,9 @@ def test_a_release_writes_its_version_everywhere(tree):
         bump(tree)
 
 
-@pytest.mark.parametrize("version", ["1.9.3", "1.9.2", "0.99.0", "2.0", "v2.0.0", "2.0.0rc1", "2.01.0"])
+@pytest.mark.parametrize(
+    "version", ["1.9.3", "1.9.2", "0.99.0", "2.0", "v2.0.0", "1.9.3rc1", "2.0.0-rc.1", "2.0.0rc0", "2.01.0"]
+)
 def test_a_version_must_be_three_numbers_and_higher(tree, version):
     write_version(tree, "1.9.3")
     with pytest.raises(ValueError, match=r"1\.9\.4"):
@@ -70,7 +72,53 @@ def test_commits_have_ordered_versions_without_tags(tree, tmp_path):
     assert sorted(versions, key=Version) == versions
 
 
+def test_the_candidates_of_a_release_share_one_entry(tree):
+    def commit_a_change():
+        with (tree / "relay.py").open("a") as file:
+            file.write("pass\n")
+        commit_all(tree)
+        return current(tree)
+
+    write_version(tree, "1.9.3")
+    versions = [bump(tree, "2.0.0rc1")]
+    commit_all(tree)
+    chart = (tree / "deploy/helm/outbox-relay/Chart.yaml").read_text()
+    assert 'version: 2.0.0-rc.1\nappVersion: "2.0.0rc1"\n' in chart
+    assert problem(tree) is None
+    with pytest.raises(ValueError, match="shipped file"):
+        bump(tree)
+    versions += [commit_a_change(), bump(tree), bump(tree, "2.0.0rc10"), bump(tree, "2.0.0")]
+    assert versions == ["2.0.0rc1", "2.0.0rc2.dev1", "2.0.0rc2", "2.0.0rc10", "2.0.0"] == sorted(versions, key=Version)
+    assert re.findall(r"(?m)^## (\S+)", (tree / "CHANGELOG.md").read_text()) == ["2.0.0"]
+
+
+def test_a_candidate_gets_no_second_entry(tree):
+    write_version(tree, "2.0.0rc1")
+    with pytest.raises(ValueError, match="rewrite"):
+        bump(tree, "2.0.0rc2")
+
+
+def test_helm_gets_semantic_versions():
+    versions = ["1.4.0", "1.4.1.dev3", "2.0.0rc1", "2.0.0rc2.dev3"]
+    assert [semver(one) for one in versions] == ["1.4.0", "1.4.1-dev.3", "2.0.0-rc.1", "2.0.0-rc.2-dev.3"]
+
+
+@pytest.mark.parametrize("changed", ["schema.sql", "functions/write.sql"])
+def test_a_changed_schema_needs_an_upgrade(tree, changed):
+    write_version(tree, "1.9.3")
+    bump(tree, "2.0.0rc1")
+    commit_all(tree)
+    (tree / "sql" / "functions").mkdir()
+    (tree / "sql" / changed).touch()
+    commit_all(tree)
+    with pytest.raises(ValueError, match="sql/upgrades"):
+        bump(tree)
+    (tree / "sql" / "upgrades" / "0002_functions.sql").touch()
+    assert bump(tree) == "2.0.0rc2"
+
+
 def test_ci_demands_a_release_after_a_shipped_file_has_changed(tree):
+    write_version(tree, "1.9.3")
     commit_all(tree)
     assert "CHANGELOG.md begins with" in problem(tree)
     bump(tree)
