@@ -98,6 +98,7 @@ def fill(release, postgres, kafka, elasticmq, folder, migrated_by=None):
                 if release.schema >= 41:
                     inserts.enter_context(_job_with_head_start(filled, "chores", "delayed"))
                 relay.kill()
+        deployment.sql("update relay.relays set seen_at = seen_at - interval '30 s'")  # The killed relay is gone.
         filled.write("stream.made", "ready")
         if release.schema >= 40:
             deployment.sql(LAST_YEAR, "due")

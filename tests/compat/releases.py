@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import relay
-from relay.database.migrations import LAST_LOCKING, migrations
+from relay.database.migrations import OLDEST_SCHEMA, migrations
 from tests.servers import forked
 from tests.servers.base import ServerUnavailable, cache_dir, downloads, locked
 from tests.servers.packages import run_quietly
@@ -35,14 +35,14 @@ COMMITS = {
     43: "fd8538b",
     45: "8377b74",
     46: "59b81bc",
-    47: "6581db7",
+    47: "d1c7656",
     49: "5872017",
-    50: "657ba02",
+    50: "1e2a517",
 }
 """The commit of each release, by its schema version."""
-_RELEASES = {schema: (schema, commit) for schema, commit in COMMITS.items()} | {"1.19.1": (47, "d1c7656")}
+_RELEASES = {"1.24.3": (50, "657ba02")} | {schema: (schema, commit) for schema, commit in COMMITS.items()}
 RELEASES = dict(sorted(_RELEASES.items(), key=lambda item: item[1][0]))
-"""The schema version and the commit of each release, oldest first. One without a new schema goes by its version."""
+"""The schema version and the commit of each release, oldest first. The last release of a schema goes by that number."""
 
 
 def _latest_before(schema):
@@ -53,12 +53,13 @@ PREVIOUS = list(RELEASES)[-1]
 """The latest of them, which has the most to keep. The system tier checks it, and the long tier all others."""
 MIGRATED = _latest_before(migrations()[-1].version)
 """The latest that an upgrade has to migrate."""
-LOCKED = _latest_before(LAST_LOCKING)
-"""The latest whose upgrade has to lock all the tables that relays write."""
-BEFORE_SERVICES = _latest_before(48)
-"""The latest that knows neither named services nor the SQL path."""
-BEFORE_LOCK_ORDER = 46
-"""The latest whose claims could lock the outbox before relay.claims."""
+TOO_OLD = 47
+"""A release whose relays may not run on today's schema."""
+BEFORE_KEYS = 21
+"""The latest whose capture trigger accepted any table without a key column."""
+DOCUMENTED = 50
+"""The release whose manual programs may rely on."""
+IN_CI = tuple(dict.fromkeys([PREVIOUS, MIGRATED, TOO_OLD, BEFORE_KEYS, DOCUMENTED]))
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
 EXTRAS |= {schema: f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq" for schema in COMMITS if schema >= 25}
 
@@ -68,16 +69,19 @@ def title(name):
     return f"schema{name}" if name in COMMITS else name
 
 
-def _schemas(in_ci):
-    """Return the releases up to `in_ci`, which the system tier runs."""
-    names = [name for name, (schema, _) in RELEASES.items() if schema <= RELEASES[in_ci][0]]
+def _releases(in_ci, oldest=0, newest=None):
+    """Return the releases from the schema `oldest` up to `newest`. The system tier runs only `in_ci`."""
+    newest = newest or RELEASES[in_ci][0]
+    names = [name for name, (schema, _) in RELEASES.items() if oldest <= schema <= newest]
     return [pytest.param(name, id=title(name), marks=() if name == in_ci else pytest.mark.long) for name in names]
 
 
-SCHEMAS = _schemas(PREVIOUS)
-with_migration = pytest.mark.parametrize("release", _schemas(MIGRATED), indirect=True)
+SCHEMAS = _releases(PREVIOUS)
+with_migration = pytest.mark.parametrize("release", _releases(MIGRATED), indirect=True)
 """Marks a test of the migrations themselves. The system tier runs it with `MIGRATED` in place of `PREVIOUS`."""
-before_services = pytest.mark.parametrize("release", _schemas(BEFORE_SERVICES), indirect=True)
+side_by_side = pytest.mark.parametrize("release", _releases(PREVIOUS, oldest=OLDEST_SCHEMA), indirect=True)
+"""Marks a test for the releases whose relays may run on today's schema."""
+too_old = pytest.mark.parametrize("release", _releases(TOO_OLD, newest=OLDEST_SCHEMA - 1), indirect=True)
 
 
 @dataclass(frozen=True)

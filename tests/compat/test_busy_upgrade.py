@@ -8,7 +8,7 @@ import pytest
 from relay.database.connection import Database
 from relay.database.migrations import Migration, migrations, newest_version, script
 from tests.compat.deployment import Deployment
-from tests.compat.releases import BEFORE_LOCK_ORDER, BEFORE_SERVICES, LOCKED, TREE, install
+from tests.compat.releases import MIGRATED, install
 from tests.servers.base import autocommit, wait_until
 from tests.servers.proxy import FaultProxy
 
@@ -68,16 +68,13 @@ def wait_for_progress(deployment, backlog):
 
 @pytest.mark.parametrize("upgrades", [2, pytest.param(20, marks=pytest.mark.long)])
 def test_an_upgrade_gets_its_locks_at_the_first_attempt(upgrades, sinks, database_url, tmp_path):
-    """The script never retries. Relays of an earlier release inherit the lock order from the database's functions."""
-    release = install(BEFORE_LOCK_ORDER)
+    """The script never retries."""
+    release = install(MIGRATED)
     deployment = Deployment(release, database_url, tmp_path)
     deployment.sql(BRIDGED_BACKLOG)
     deployment.configure(sinks | {"bridged": sinks["plain"]}, adopt={"jobs": ADOPTION})
     with busy_relays(deployment, [release] * 2, SLOW_TRANSFERS):
-        # This release installs the lock order. Each script ends with our grants, which need our newest tables.
-        with_lock_order = install(BEFORE_SERVICES)
-        deployment.must(with_lock_order, "migrate")
-        steps = [migrations()[with_lock_order.schema :]]
+        steps = [migrations()[release.schema :]]
         for version in range(newest_version() + 1, newest_version() + 1 + upgrades):
             steps.append([Migration(version, "later", f"alter table relay.outbox add column later_{version} integer;")])
         for files in steps:
@@ -103,13 +100,3 @@ def test_an_upgrade_waits_for_a_relays_slow_count_before_it_locks_the_outbox(rel
             writer.execute("insert into relay.outbox (kind, payload) values ('a', '1')")
         result.result()
         assert writer.execute("select kind, later from relay.outbox").fetchall() == [("a", None)]
-
-
-@pytest.mark.parametrize("schema", [LOCKED, *(pytest.param(schema, marks=pytest.mark.long) for schema in (25, 37, 45))])
-def test_an_upgrade_from_a_schema_without_the_lock_order_gets_through(schema, sinks, database_url, tmp_path):
-    release = install(schema)
-    deployment = Deployment(release, database_url, tmp_path)
-    deployment.configure(sinks)
-    with busy_relays(deployment, [release] * 4):
-        print(deployment.must(TREE, "migrate").stderr)
-        wait_for_progress(deployment, "relay.outbox")

@@ -1,4 +1,4 @@
-"""A cut-over of a table of your own that an earlier release has started goes on unchanged."""
+"""A cut-over of a table of your own that an earlier release has started goes on."""
 
 import pytest
 
@@ -26,7 +26,7 @@ generate_series(%s::int, %s) n
 TRIGGER = "select oid, prosrc from pg_proc where proname = 'relay_head_start_jobs'"
 
 
-def test_it_keeps_its_share_its_trigger_and_its_rollback(release, database_url, tmp_path):
+def test_it_keeps_its_share_its_head_start_and_its_rollback(release, database_url, tmp_path):
     if release.schema < 35:
         pytest.skip("this release has no cut-overs, or another trigger")
     deployment = Deployment(release, database_url, tmp_path)
@@ -39,14 +39,14 @@ def test_it_keeps_its_share_its_trigger_and_its_rollback(release, database_url, 
     scheduled = deployment.sql("select headers ->> 'native_id', message_id from relay.outbox order by 1")
     assert (len(trigger), len(scheduled) > 10, 30 < deployment.count("ledger") + len(scheduled) < 70) == (1, True, True)
 
-    with deployment.relay(release):
-        deployment.must(TREE, "migrate")
-        assert "head start" not in deployment.must(TREE, "cutover", "set", "jobs", "50").stderr
-        assert deployment.sql(TRIGGER) == trigger
-        delivered = deployment.count("ledger")
-        with deployment.relay(TREE):
-            deployment.sql(ADD, 101, 200)
-            wait_until(lambda: deployment.count("ledger") > delivered + 10, what="the deliveries of both relays")
+    deployment.must(TREE, "migrate")
+    delivered = deployment.count("ledger")
+    with deployment.relay(TREE):
+        wait_until(lambda: deployment.count("head_starts", "ends[1] > now()"), what="a head start")
+        deployment.sql(ADD, 101, 200)
+        wait_until(lambda: deployment.count("ledger") > delivered + 10, what="deliveries with the release's trigger")
+    assert "head start" not in deployment.must(TREE, "cutover", "set", "jobs", "50").stderr
+    assert deployment.sql(TRIGGER) == trigger or release.schema < 41, "only an early trigger is replaced"
     for command in ("run --drain", "verify jobs", "cutover rollback jobs --yes", "cutover set jobs 50", "run --drain"):
         deployment.must(TREE, *command.split())
     again = deployment.sql("select headers ->> 'native_id', message_id from relay.outbox order by 1")

@@ -6,7 +6,7 @@ from collections import defaultdict
 import pytest
 
 from tests.compat.deployment import deploy, in_stream
-from tests.compat.releases import TREE
+from tests.compat.releases import TREE, side_by_side
 from tests.servers.base import wait_until
 
 WRITE = """
@@ -17,9 +17,8 @@ select 'main.made', n % 70, (array['urgent', null, 'low'])[n % 3 + 1], json_buil
 
 
 @pytest.mark.long
+@side_by_side
 def test_every_key_keeps_its_order(release, database_url, tmp_path, redis_url, redis_client):
-    if release.schema < 24:
-        pytest.skip("it has no priorities")
     main = {"type": "redis-stream", "url": redis_url, "stream": "main", "order": "key", "rate": "100/s"}
     deployment = deploy(release, database_url, tmp_path, {"main": main})
     with deployment.relay(release):

@@ -1,4 +1,4 @@
-"""An upgrade needs no downtime: a release's writers and relays run during `relay migrate`, then beside new relays."""
+"""Writers never stop for an upgrade. Nor do relays, unless `relay migrate` says that they are too old."""
 
 import json
 from collections import defaultdict
@@ -10,7 +10,8 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.compat.deployment import SHORT_LEASE, copies, deploy, in_stream
-from tests.compat.releases import TREE, install
+from tests.compat.releases import DOCUMENTED, TOO_OLD, TREE, install, side_by_side, too_old
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 pytestmark = pytest.mark.timeout(900)
@@ -90,6 +91,24 @@ def wait_for_deliveries(deployment, relay, sinks, more=30):
     )
 
 
+def assert_all_arrives_once_and_in_order(deployment, sinks, redis_client, kafka):
+    wait_until(lambda: deployment.sql("select count(*) from pending") == [(0,)], timeout=90, interval=0.1)
+    assert deployment.count("dead") == 0
+
+    payloads = {sink: in_stream(redis_client, sink) for sink in ("stream", "ordered")}
+    payloads["once"] = [record.value for record in kafka.read(sinks["once"]["topic"])]
+    # This sink has no fence: only the first copy of each message counts.
+    payloads["keys"] = list(dict.fromkeys(copy["data"] for copy in deployment.in_file("keys")))
+    for sink, held in payloads.items():
+        written = deployment.sql("select name from written where sink = %s", sink)
+        assert copies(held) == {name: 1 for (name,) in written}, sink
+        numbers = defaultdict(list)
+        for name, key in map(json.loads, held):
+            numbers[key].append(int(name.rpartition(":")[2]))
+        assert sink == "stream" or all(found == sorted(found) for found in numbers.values()), sink
+
+
+@side_by_side
 def test_a_rollout_under_load(release, database_url, tmp_path, sinks, redis_client, kafka):
     deployment = deploy(release, database_url, tmp_path, sinks)
     with ExitStack() as relays:
@@ -106,91 +125,42 @@ def test_a_rollout_under_load(release, database_url, tmp_path, sinks, redis_clie
             for relay in (first, new):
                 wait_for_deliveries(deployment, relay, sinks)
                 assert relay.ready()
-            if release.schema >= 20:
-                wait_for_deliveries(deployment, relays.enter_context(deployment.relay(release)), sinks)
-                deployment.must(release, "migrate")
-            else:
-                first.server.stop()
-                deployment.sql("delete from relay.relays where version is null")  # As a minute later.
-                wait_until(lambda: "migrate again" not in deployment.must(TREE, "migrate").stderr, interval=1)
-                wait_for_deliveries(deployment, new, sinks)
-        wait_until(lambda: deployment.sql("select count(*) from pending") == [(0,)], timeout=90, interval=0.1)
-    assert deployment.count("dead") == 0
+            wait_for_deliveries(deployment, relays.enter_context(deployment.relay(release)), sinks)
+            for command in ("migrate", "apply", "status"):
+                deployment.must(release, command)
+        assert_all_arrives_once_and_in_order(deployment, sinks, redis_client, kafka)
 
-    payloads = {sink: in_stream(redis_client, sink) for sink in ("stream", "ordered")}
-    payloads["once"] = [record.value for record in kafka.read(sinks["once"]["topic"])]
-    # This sink has no fence: only the first copy of each message counts.
-    payloads["keys"] = list(dict.fromkeys(copy["data"] for copy in deployment.in_file("keys")))
-    for sink, held in payloads.items():
-        written = deployment.sql("select name from written where sink = %s", sink)
-        assert copies(held) == {name: 1 for (name,) in written}, sink
-        numbers = defaultdict(list)
-        for name, key in map(json.loads, held):
-            numbers[key].append(int(name.rpartition(":")[2]))
-        assert sink == "stream" or all(found == sorted(found) for found in numbers.values()), sink
+
+@too_old
+def test_old_relays_are_stopped_first_and_writers_go_on(release, database_url, tmp_path, sinks, redis_client, kafka):
+    deployment = deploy(release, database_url, tmp_path, sinks)
+    with ExitStack() as relays:
+        with writing(deployment, sinks):
+            with deployment.relay(release) as old:
+                wait_for_deliveries(deployment, old, sinks)
+                refused = deployment.run(TREE, "migrate")
+                assert (refused.returncode, refused.stderr) == (1, Facts("before 1.24 ... Stop ... 1.25.2"))
+                wait_for_deliveries(deployment, old, sinks)
+                old.server.stop()
+            deployment.must(TREE, "migrate")
+            for command in ("run --drain", "apply", "migrate"):
+                refused = deployment.run(release, *command.split())
+                assert (refused.returncode, refused.stderr) == (1, Facts("newer than this release"))
+            wait_for_deliveries(deployment, relays.enter_context(deployment.relay(TREE)), sinks)
+        assert_all_arrives_once_and_in_order(deployment, sinks, redis_client, kafka)
 
 
 @pytest.mark.long
-class TestBesideRelaysOfSchema2:
-    """They mark the rows of their claims, and have another claim log in Kafka."""
-
-    @pytest.fixture
-    def deployment(self, database_url, tmp_path, sinks):
-        return deploy(install(2), database_url, tmp_path, sinks)
-
-    @contextmanager
-    def old_relay(self, deployment):
-        """It began before the migration."""
-        with deployment.relay(deployment.release) as relay:
-            wait_until(lambda: deployment.count("relays"))
-            assert "run relay migrate again" in deployment.must(TREE, "migrate").stderr
-            yield relay
-
-    @contextmanager
-    def frozen(self, deployment, relay):
-        """A relay that is frozen inside a transaction would keep its locks."""
-        relay.server.freeze()
-        deployment.sql(
-            "select pg_terminate_backend(pid) from pg_stat_activity"
-            " where datname = current_database() and application_name like 'outbox-relay%'"
-        )
-        yield
-        relay.server.thaw()
-
-    def leave_in_doubt(self, deployment, relay, sink, has_arrived):
-        with deployment.refusing_settles():
-            deployment.sql(f"select relay.publish('{sink}.made', '[\"one\"]', 'k')")
-            wait_until(has_arrived, timeout=60, interval=0.1)
-            relay.kill()
-
-    def test_an_old_relay_takes_over_the_claim_of_a_new_one(self, deployment, redis_client):
-        with self.old_relay(deployment) as old:
-            with self.frozen(deployment, old), deployment.relay(TREE) as new:
-                self.leave_in_doubt(deployment, new, "stream", lambda: redis_client.xlen("stream"))
-            wait_until(lambda: not deployment.count("outbox"))
-        assert redis_client.xlen("stream") == 1
-
-    def test_an_old_relay_leaves_doubts_about_kafka_to_a_new_one(self, deployment, sinks, kafka):
-        topic = sinks["once"]["topic"]
-        with self.old_relay(deployment) as old:
-            with self.frozen(deployment, old), deployment.relay(TREE) as new:
-                self.leave_in_doubt(deployment, new, "once", lambda: kafka.read(topic))
-            wait_until(lambda: "only a newer relay can find out" in old.server.tail(1000), timeout=60)
-            with deployment.relay(TREE):
-                wait_until(lambda: not deployment.count("outbox"), timeout=60)
-        assert len(kafka.read(topic)) == 1
-
-    def test_the_attempt_of_a_killed_old_relay_counts_once(self, deployment, redis_client):
-        with self.old_relay(deployment) as old:
-            self.leave_in_doubt(deployment, old, "stream", lambda: redis_client.xlen("stream"))
-        with deployment.relay(TREE, "--sink", "keys"):
-            wait_until(lambda: not deployment.count("claims"))
-        assert deployment.sql("select attempts, claim_token from relay.outbox") == [(1, None)]
-
-    def test_the_guards_go_with_the_last_old_relay(self, deployment):
-        guards = "select from pg_class, pg_proc where relname ^@ 'rollout' or proname ^@ 'rollout' limit 1"
-        with self.old_relay(deployment):
-            deployment.must(TREE, "migrate")
-            assert deployment.sql(guards)
-        assert deployment.must(TREE, "migrate").stderr == ""
-        assert not deployment.sql(guards)
+def test_old_relays_keep_delivering_by_way_of_the_named_release(database_url, tmp_path, sinks, redis_client, kafka):
+    deployment = deploy(install(TOO_OLD), database_url, tmp_path, sinks)
+    with ExitStack() as relays:
+        with writing(deployment, sinks):
+            relay = relays.enter_context(deployment.relay(deployment.release))
+            for version in (install(DOCUMENTED), TREE):
+                wait_for_deliveries(deployment, relay, sinks)
+                deployment.must(version, "migrate")
+                successor = relays.enter_context(deployment.relay(version))
+                wait_for_deliveries(deployment, successor, sinks)
+                relay.server.stop()
+                relay = successor
+        assert_all_arrives_once_and_in_order(deployment, sinks, redis_client, kafka)

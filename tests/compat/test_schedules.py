@@ -1,4 +1,4 @@
-"""Schedules while a relay of a release, which may know none, runs beside a new one."""
+"""Schedules while a relay of a release runs beside a new one."""
 
 from datetime import datetime, timedelta
 from itertools import pairwise
@@ -6,11 +6,12 @@ from itertools import pairwise
 import pytest
 
 from tests.compat.deployment import deploy
-from tests.compat.releases import TREE
+from tests.compat.releases import TREE, side_by_side
 from tests.servers.base import wait_until
 
 
 @pytest.mark.long
+@side_by_side
 def test_each_tick_is_written_once(release, database_url, tmp_path, redis_url, redis_client):
     sinks = {"main": {"type": "redis-stream", "url": redis_url, "stream": "main"}}
     deployment = deploy(release, database_url, tmp_path, sinks)
@@ -19,8 +20,7 @@ def test_each_tick_is_written_once(release, database_url, tmp_path, redis_url, r
         deployment.configure(sinks, schedules={"beat": {"cron": "* * * * * *", "kind": "main.beat"}})
         deployment.must(TREE, "apply")
         deployment.configure(sinks)
-        if release.schema > 2:  # Its relay goes on, but its commands do not start on a later schema.
-            deployment.must(release, "status")
+        deployment.must(release, "status")
         with deployment.relay(TREE):
             wait_until(lambda: redis_client.xlen("main") >= 5, timeout=60)
         wait_until(lambda: not deployment.count("outbox"), timeout=60)
@@ -31,11 +31,10 @@ def test_each_tick_is_written_once(release, database_url, tmp_path, redis_url, r
 
 
 @pytest.mark.long
+@side_by_side
 def test_a_release_neither_ticks_nor_resumes_a_paused_schedule(
     release, database_url, tmp_path, redis_url, redis_client
 ):
-    if release.schema < 40:
-        pytest.skip("it has no schedules")
     sinks = {"main": {"type": "redis-stream", "url": redis_url, "stream": "main"}}
     deployment = deploy(release, database_url, tmp_path, sinks)
     deployment.must(TREE, "migrate")

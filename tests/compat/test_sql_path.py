@@ -5,7 +5,7 @@ import tomllib
 import pytest
 
 from tests.compat.deployment import Deployment
-from tests.compat.releases import BEFORE_SERVICES, TREE, install
+from tests.compat.releases import DOCUMENTED, TOO_OLD, TREE, install
 from tests.servers.base import wait_until
 
 TABLE = """
@@ -49,11 +49,12 @@ class Bridge(Deployment):
 
 @pytest.fixture
 def earlier():
-    return install(BEFORE_SERVICES)
+    return install(TOO_OLD)
 
 
 @tables
-def test_a_rollback_derives_the_same_ids(earlier, database_url, tmp_path, redis_url, redis_client, table):
+def test_a_rollback_derives_the_same_ids(database_url, tmp_path, redis_url, redis_client, table):
+    earlier = install(DOCUMENTED)
     bridge = Bridge(earlier, database_url, tmp_path)
     bridge.sql(table)
     message_id = bridge.set_up(TREE, redis_url)

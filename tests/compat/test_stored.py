@@ -12,7 +12,9 @@ import requests
 from relay import job_state
 from tests.compat.deployment import Deployment, copies, in_stream
 from tests.compat.filled import IN_DOUBT, JID, fill, write_captured
-from tests.compat.releases import PREVIOUS, TREE, title, with_migration
+from tests.compat.releases import PREVIOUS, TREE, side_by_side, title, with_migration
+from tests.harness.catalog import differences
+from tests.harness.facts import Facts
 from tests.servers.base import LOCALHOST, autocommit, wait_until
 from tests.servers.postgres import new_database
 
@@ -99,7 +101,7 @@ COMMANDS = {
     46: ["adopt plan captured --sink-type kafka --json", "compare captured --switch-steps"],
 }
 """Command lines by the schema of the first release that had them."""
-ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
+ROUTES = ["healthz", "readyz", "livez", "metrics"]
 CONDITIONS = "select adoption, claim_condition from relay.head_starts where claim_condition is not null"
 """The digests that applications have copied into the claims of their own workers."""
 NEEDS_NO_BROKER = ["--sink", "paused"]
@@ -125,6 +127,9 @@ def before_and_after(filled, postgres_server, tmp_path):
     """Each version, with a copy of the database of its own."""
     copy = partial(copy_of, filled, postgres_server(18))
     with copy(tmp_path / "before") as before, copy(tmp_path / "after") as after:
+        if before.release.schema == 2:  # Draining these claims would use up what the brokers hold.
+            for one in (before, after):
+                one.sql("delete from relay.claims where sink = 'once'")
         after.must(TREE, "migrate")
         yield (before.release, before), (TREE, after)
 
@@ -139,6 +144,10 @@ def just_filled(release, postgres_server, kafka, elasticmq, tmp_path):
 def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     filled, deployment = just_filled, just_filled.deployment
     assert {sink for (sink,) in deployment.sql("select sink from relay.claims")} >= set(IN_DOUBT)
+    if release.schema == 2:
+        refused = deployment.run(TREE, "migrate")
+        assert (refused.returncode, refused.stderr) == (1, Facts("Kafka ... changed: once. ... relay run --drain"))
+        deployment.must(release, "run", "--drain", "--sink", "once")
     deployment.must(TREE, "migrate")
     (deployment.folder / "relay.toml").rename(deployment.folder / "replaced.toml")
     deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
@@ -299,20 +308,18 @@ def series(text):
     return set(re.findall(r"^# TYPE (relay_\w+) (\w+)", text, re.MULTILINE)) | labels
 
 
-def test_a_relay_keeps_its_routes_and_metrics(release, before_and_after):
+@side_by_side
+def test_a_relay_keeps_its_routes_and_metrics(before_and_after):
     found = []
     for version, deployment in before_and_after:
         deployment.sql("update relay.sinks set paused_at = null, paused_reason = null where name = 'paused'")
-        deployment.sql("delete from relay.relays; delete from relay.claims")
-        if release.schema >= 20:
-            deployment.sql("delete from relay.figures")
-            # A due probe deletes a destination whose only message is unparked, and might come for one version only.
-            deployment.sql("update relay.destinations set retry_at = now() + interval '1 hour'")
+        deployment.sql("delete from relay.relays; delete from relay.claims; delete from relay.figures")
+        # A due probe deletes a destination whose only message is unparked, and might come for one version only.
+        deployment.sql("update relay.destinations set retry_at = now() + interval '1 hour'")
         with deployment.relay(version, *NEEDS_NO_BROKER) as relay:
             wait_until(lambda: relay.ready() and relay.metric("relay_messages_total", outcome="delivered"))
-            if version.schema != 2:
-                wait_until(lambda: 'state="dead"' in relay.get("metrics") or "relay_dead" in relay.get("metrics"))
-            answers = {path: get(relay.port, path) for path in of_release(ROUTES, release)}
+            wait_until(lambda: 'state="dead"' in relay.get("metrics") or "relay_dead" in relay.get("metrics"))
+            answers = {path: get(relay.port, path) for path in ROUTES}
         assert {answer.status_code for answer in answers.values()} == {200}
         documents = {path: one.json() for path, one in answers.items() if "json" in one.headers["Content-Type"]}
         found.append(series(answers["metrics"].text) | fields(documents))
@@ -327,13 +334,27 @@ def get(port, path):
 
 
 @with_migration
-def test_the_rows_are_unchanged(before_and_after):
+def test_the_rows_are_unchanged(release, before_and_after):
     (_, before), (_, after) = before_and_after
     tables = "select relname from pg_class where relnamespace = 'relay'::regnamespace and relkind = 'r'"
+    if release.schema == 2:  # It counted an attempt at the claim, and marked the row.
+        before.sql("""update relay.outbox set attempts = attempts - 1, claim_token = null
+                       where claim_token in (select token from relay.claims)""")
     compared = 0
-    for (table,) in before.sql(tables):
+    for (table,) in set(before.sql(tables)) - {("migrations",)}:
         old, new = ([row for (row,) in one.sql(f"select to_jsonb(t) from relay.{table} t")] for one in (before, after))
         assert [row for row in old if not any(row.items() <= other.items() for other in new)] == [], table
-        assert len(new) == len(old) or table == "migrations"
+        assert len(new) == len(old)
         compared += len(old)
     assert compared > 40
+
+
+@with_migration
+def test_the_schema_equals_a_new_one(release, before_and_after, relay_database_url):
+    _, (_, after) = before_and_after
+    expected = {"function route", "function group_of"}  # They are compiled from the routes.
+    if release.schema == 2:
+        expected |= {f"{what} {name}_v1" for what in ("function", "grant") for name in ("publish", "enqueue")}
+    elif release.schema < 44:  # The ledger keeps its key while a cut-over runs.
+        expected |= {"constraint relay.ledger", "relation ledger_pkey", "column ledger_pkey", "order ledger_pkey"}
+    assert differences(after.url, relay_database_url) <= expected

@@ -99,16 +99,7 @@ DOWNLOADS = PROMISES | {
     "OpenTelemetry's tracer of aiohttp, from PyPI, for webhooks": [(python_with, None, *AIOHTTP_TRACER)],
     "gevent and eventlet, from PyPI, whose patches an application may apply": [(python_with, None, *GREEN_THREADS)],
     "Earlier releases of ours, from git history and PyPI, for upgrades": [
-        (releases.install, name)
-        for name in dict.fromkeys(
-            [
-                releases.PREVIOUS,
-                releases.MIGRATED,
-                releases.LOCKED,
-                releases.BEFORE_SERVICES,
-                releases.BEFORE_LOCK_ORDER,
-            ]
-        )
+        (releases.install, name) for name in releases.IN_CI
     ],
 }
 """By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""

@@ -24,6 +24,8 @@ def commands(text):
 
 def files(folder):
     """The relative paths of a folder's files, without what following a README has left behind."""
+    if not folder.is_relative_to(ROOT):  # A release's source has no git history, and nobody has run its examples.
+        return [str(file.relative_to(folder)) for file in folder.rglob("*") if file.is_file() and file.suffix != ".pyc"]
     argv = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
     return subprocess.check_output(argv, cwd=folder, text=True).splitlines()
 
@@ -31,11 +33,12 @@ def files(folder):
 class Example:
     """A copy of an example in `root`/examples. `addresses` maps the addresses in its files to those of a test."""
 
-    def __init__(self, name, root, addresses=None, **env):
+    def __init__(self, name, root, addresses=None, source=ROOT, **env):
         self.folder = root / "examples" / name
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         self.env = {"PATH": path, "PYTHONUNBUFFERED": "1", **env}
-        texts = {file: (EXAMPLES / name / file).read_text() for file in files(EXAMPLES / name)}
+        original = source / "examples" / name
+        texts = {file: (original / file).read_text() for file in files(original)}
         for old, new in (addresses or {}).items():
             assert any(old in text for text in texts.values()), f"{name} no longer has {old}"
             texts = {file: text.replace(old, new) for file, text in texts.items()}

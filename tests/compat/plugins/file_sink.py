@@ -1,10 +1,13 @@
-"""A sink that appends to a file. It uses only what every release offers. Like all of this folder, it stands for
-somebody else's released code, so it must not be adapted to a change of the product."""
+"""A sink that appends to a file. Like all of this folder, it stands for somebody else's code, which follows the
+manual of 1.25.2. It also runs with every earlier release, so that those can fill a database."""
 
 import json
 from pathlib import Path
 
-from sinks.base import DELIVERED, Hold, Reject, Retry, Sink, SinkOptions, SinkUnavailable
+from sinks import base
+from sinks.base import DELIVERED, Reject, Retry, Sink, SinkOptions, SinkUnavailable
+
+Defer = getattr(base, "Defer", None) or base.Hold
 
 
 class FileOptions(SinkOptions):
@@ -16,6 +19,10 @@ class FileSink(Sink):
     """The end of a message's kind says how it fails, until the folder has a file `healed`."""
 
     Options = FileOptions
+
+    @classmethod
+    def schedule_ahead_s(cls, options):
+        return None if options.schedule == "relay" else 900
 
     def send(self, batch):
         folder = Path(self.config.options.folder)
@@ -39,5 +46,5 @@ class FileSink(Sink):
     def _failure(self, message, healed):
         if message.kind.endswith(".flaky") and message.attempts == 1:
             return Retry("the first attempt fails")
-        failures = {"bad": Reject("bad"), "later": Retry("later", after=3600), "held": Hold("missing", "a queue")}
+        failures = {"bad": Reject("bad"), "later": Retry("later", after=3600), "held": Defer("missing", "a queue")}
         return None if healed else failures.get(message.kind.rpartition(".")[2])

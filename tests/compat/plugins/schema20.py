@@ -10,9 +10,7 @@ from relay.adopt.library import Library
 
 
 class Sink(FileSink):
-    @classmethod
-    def hand_over_s(cls, options):
-        return None if options.schedule == "relay" else 900
+    hand_over_s = FileSink.schedule_ahead_s
 
     def fingerprint(self):
         return f"file {self.config.options.folder}"

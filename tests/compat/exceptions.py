@@ -1,0 +1,19 @@
+"""What the manual of 1.25.2 shows, and today's product does not do."""
+
+EXCEPTIONS = {
+    r"^configurations: .*: routes\[\d+\]\.shadow\b": "Delete a route's `shadow`",
+    r"^(configurations|packaging): .*[. ]slow_after\b": "an HTTP sink's `slow_after`",
+    r"^python: relay\.write\.messages\.(Event|Job)(\.__\w+__: Public object|: Base class) was removed": (
+        "`Event` and `Job` are no longer tuples"
+    ),
+    r"^python: sinks\.base\.Batch\.__init__: Parameter was removed: (lost|stopping)$": (
+        "Pass `cancellation=Cancellation(lost, stopping)`"
+    ),
+    r"^python: sinks\.(base|local)\.Hold is gone$": "Use `Defer`",
+    r"^python: .*Sink\.(hand_over_s|__init_subclass__): Public object was removed": "method `schedule_ahead_s`",
+    r"^python: .*Sink\.secrets_interval_s: Public object was removed": "`Sink.secrets_interval_s` | Delete it",
+    r"^python: sinks\.(kafka|local|sqs)\.\w+Sink is gone$": "Import from that package's module `sink`",
+    r"^python: sinks\.(sidekiq|redis_stream) is gone$": "Import from `sinks.redis.sidekiq` or `sinks.redis.stream`",
+    r"^python: sinks\.testing_fenced is gone$": "Import from `sinks.testing`",
+}
+"""A pattern for the lines of `test_manual_names.py`, and the words of its upgrade step in CHANGELOG.md."""
