@@ -6,8 +6,6 @@ tables are known from `relay.source_tables` and from their running relays.
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from relay.admin.ownership import SEE_SERVICES, NameTaken, OwnedName, Owners, describe_service, read_owners
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -71,9 +69,7 @@ def _table_of(adoption: AdoptionSettings) -> str:
 
 def _read_readers(database: Database, adoption: AdoptionSettings) -> dict[str, bool]:
     """Return the names of all adoptions of this adoption's table, and whether the database has recorded each."""
-    with suppress(ActionRequired):  # Manual grants may not cover these tables, and rows must move regardless.
-        return dict(database.query(statement("admin/services/readers"), {"table": _table_of(adoption)}))
-    return {}
+    return dict(database.query(statement("admin/services/readers"), {"table": _table_of(adoption)}))
 
 
 def _check_table(service: str | None, adoption: AdoptionSettings, readers: dict[str, bool], owners: Owners) -> None:

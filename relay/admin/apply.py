@@ -185,7 +185,6 @@ def add_missing(database: Database, settings: Settings, sinks: Collection[str], 
     route next to the current routes would duplicate messages. Nothing is added that needs a `Consent`.
 
     Raises:
-        ActionRequired: relays of an older release prevent the first named service.
     """
 
     def additions(query: Callable[[LiteralString], Iterable[tuple[Any, ...]]]) -> Difference:

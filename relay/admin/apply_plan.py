@@ -175,7 +175,7 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     if lacks_sinks and not (has_services and _retires_service(settings)):
         raise UsageError("expected sinks in the configuration, got none: is it the right file, and where it should be?")
     sinks = [_sink_row(sink, service) for sink in settings.sinks.values()]
-    routes = [RouteRow(route.kind, route.sink, *route.share, route.shadow) for route in settings.routes]
+    routes = [RouteRow(route.kind, route.sink, *route.share) for route in settings.routes]
     schedules = [ScheduleRow.of(name, schedule, service) for name, schedule in settings.schedules.items()]
     digest = _digest(service, sinks, routes, schedules)
     for (kind, name, low), count in Counter(route.key for route in routes).items():

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final, LiteralString, NamedTuple
 
 from relay.admin.apply_plan import Difference
 from relay.admin.ownership import SEE_SERVICES, NameTaken, OwnedName, Owners, describe_service
 from relay.admin.routes import Overlap
 from relay.basics.statements import statement
-from relay.database.migrations import FIRST_SERVICES
 from relay.errors import ActionRequired
 
 Query = Callable[[LiteralString, dict[str, Any]], list[tuple[Any, ...]]]
 
 MAX_NAMED: Final = 5
-"""The number of overlaps, or of relays, that an error names."""
+"""The number of overlaps that an error names."""
 
 
 class Consent(NamedTuple):
@@ -29,7 +28,7 @@ NO_CONSENT: Final = Consent()
 
 
 def check_consent(query: Query, changes: Difference, consent: Consent) -> None:
-    """Raise `ActionRequired` if `changes` need a consent that was not given, or relays of a newer release."""
+    """Raise `ActionRequired` if `changes` need a consent that was not given."""
     if changes.transfers and not consent.take_ownership:
         raise NameTaken(changes.transfers)
     _check_feeders_move(query, changes.transfers)
@@ -40,9 +39,6 @@ def check_consent(query: Query, changes: Difference, consent: Consent) -> None:
             "kinds, or have the wider route narrowed by its owner. If you want those copies, pass --allow-overlap "
             f"once, and {SEE_SERVICES}"
         )
-    if changes.service:
-        sinks = [new.name for _, new in changes.sinks if new]
-        check_no_old_relays(query, sinks, is_hand_over=bool(changes.transfers))
 
 
 def _check_feeders_move(query: Query, transfers: Owners) -> None:
@@ -65,17 +61,3 @@ def describe_overlap(overlap: Overlap) -> str:
         f"route {route.kind} → {route.sink} overlaps route {other_route.kind} → {other_route.sink} of "
         f"{describe_service(other_service)}"
     )
-
-
-def check_no_old_relays(query: Query, sinks: Sequence[str] = (), *, is_hand_over: bool = False) -> None:
-    """Raise `ActionRequired` if a named service must wait for an upgrade of the running relays.
-
-    The first one waits for all of them, because their deployments' next apply would fail. So does a hand-over, because
-    they would keep what was handed over. Any other change waits for those that have one of `sinks`.
-    """
-    params = {"first_version": FIRST_SERVICES, "sinks": list(sinks), "is_hand_over": is_hand_over}
-    if relays := [relay for (relay,) in query(statement("admin/services/old_relays"), params)]:
-        raise ActionRequired(
-            "a named service cannot be created, or get a name that they may use, while relays of an older release run "
-            f"({', '.join(relays[:MAX_NAMED])}): upgrade them to release 1.23 or later"
-        )

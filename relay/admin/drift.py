@@ -22,7 +22,7 @@ from relay.config.interpolation import variable_text
 from relay.config.load import reload_stored
 from relay.config.settings import BaseSettings, Settings
 from relay.database.connection import Database
-from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, UsageError
+from relay.errors import DatabaseUnavailable, RelayError, UsageError
 
 ROLLOUT_S: Final = 600.0
 """Seconds after an apply in which an earlier configuration is expected to be still deployed."""
@@ -118,11 +118,9 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
 
 def _were_just_removed(database: Database, sinks: Collection[str]) -> bool:
     """Return whether applies have removed all these sinks within the time of a rollout."""
-    with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the audit log.
-        params = {"changes": [f"removed sink {name}" for name in sinks], "seconds": ROLLOUT_S}
-        ((are_recent,),) = database.query(statement("admin/drift/are_recent_changes"), params)
-        return bool(are_recent)
-    return False
+    params = {"changes": [f"removed sink {name}" for name in sinks], "seconds": ROLLOUT_S}
+    ((are_recent,),) = database.query(statement("admin/drift/are_recent_changes"), params)
+    return bool(are_recent)
 
 
 def _remedy(settings: Settings, *, is_replaced: bool, is_partial: bool) -> str:
@@ -205,7 +203,6 @@ def _differences(
             has_longer_history = "history" in fields and retention_s(old) > retention_s(new)
             if has_longer_history and is_last:
                 fields.remove("history")  # `apply --keep-history` leaves the longer retention on purpose.
-            fields.discard("shadow")
             if fields:
                 yield sink, f"{title} differs in {', '.join(sorted(fields))}"
 

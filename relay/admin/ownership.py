@@ -56,15 +56,9 @@ def read_owners(query: Query, service: str | None, *, with_schedules: bool = Tru
 def read_adoptions(query: Query, service: str | None) -> Iterable[tuple[Any, ...]]:
     """Return each adoption's name and service, and whether a cut-over or a watched table uses the name.
 
-    A caller without a `service` gets only those of named services, because all others are its own. It gets as many as
-    its role may read, because another team's choice of a name must not stop a deployment with manual grants.
+    A caller without a `service` gets only those of named services, because all others are its own.
     """
-    if service:
-        return query(statement("admin/services/adoptions"))
-    ((may_read_owners, may_read_tables),) = query(statement("admin/services/privileges"))
-    if may_read_owners:
-        return query(statement("admin/services/named_adoptions"))
-    return query(statement("admin/services/adoptions_of_named_sinks")) if may_read_tables else []
+    return query(statement("admin/services/adoptions" if service else "admin/services/named_adoptions"))
 
 
 def describe_service(service: str | None) -> str:

@@ -15,7 +15,6 @@ class RouteRow(NamedTuple):
     sink: str
     lo: int
     hi: int
-    shadow: bool
 
     @property
     def key(self) -> tuple[Any, ...]:

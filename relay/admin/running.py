@@ -60,11 +60,3 @@ def cancel(database: Database, relay: str, number: int) -> bool:
         conn.execute(statement("delivery/running/withdraw_message"), {"ctids": ctids})
         audit.record(conn, 1)
     return True
-
-
-def silent_relays(database: Database) -> list[str]:
-    """Return a sentence for each running relay whose jobs can be neither listed nor stopped."""
-    return [
-        f"relay {name} has version {version or 'unknown'}, which neither reports its running jobs nor stops them"
-        for name, version in database.query(statement("delivery/running/silent_relays"))
-    ]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from relay.admin import audit
 from relay.admin.scope import Scope
 from relay.basics.statements import statement
@@ -17,9 +15,7 @@ from relay.telemetry.source_tables import read_adopted
 
 def note_triggers(database: Database) -> None:
     """Begin to watch the tables that have the capture trigger."""
-    # A role with manual grants may lack the privilege. That is harmless, because relays also register the tables.
-    with suppress(ActionRequired):
-        database.query(statement("admin/source_tables/note_triggers"))
+    database.query(statement("admin/source_tables/note_triggers"))
 
 
 def configured_adoptions(sources: Sources) -> tuple[list[AdoptionSettings], list[str]]:
@@ -38,8 +34,7 @@ def polled_tables(database: Database, sources: Sources, sink: str | None = None)
     """Return the tables in which rows may wait for `sink`, or for any sink, even if no relay has read them yet."""
     adoptions, invalid_sections = configured_adoptions(sources)
     tables = [(".".join(adoption.adapter.table), adoption.sink) for adoption in adoptions]
-    with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the list.
-        tables += [(table.name, table.sink) for table in read_adopted(database)]
+    tables += [(table.name, table.sink) for table in read_adopted(database)]
     return sorted({name for name, fed_sink in tables if sink is None or fed_sink in (sink, None)}) + invalid_sections
 
 
@@ -47,16 +42,8 @@ def tables_with_copies(database: Database, sources: Sources) -> list[str]:
     """Return the application's tables that may hold sent or unsent messages, even if no relay has read them yet."""
     adoptions, invalid_sections = configured_adoptions(sources)
     configured_tables = [".".join(adoption.adapter.table) for adoption in adoptions]
-    try:
-        tables = [
-            name
-            for (name,) in database.query(
-                statement("admin/source_tables/with_copies"), {"configured": configured_tables}
-            )
-        ]
-    except ActionRequired:  # A role with manual grants may not be allowed to read the list.
-        tables = configured_tables
-    return [*tables, *invalid_sections]
+    rows = database.query(statement("admin/source_tables/with_copies"), {"configured": configured_tables})
+    return [name for (name,) in rows] + invalid_sections
 
 
 def forget(database: Database, table: str, scope: Scope) -> str:

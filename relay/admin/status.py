@@ -212,7 +212,7 @@ class RelayStatus(NamedTuple):
     rows, if there is one).
     """
     schema_version: int | None = None
-    """The newest schema that its release knows. None for a release before 1.0."""
+    """The newest schema that its release knows."""
     service: str | None = None
     """The service that its configuration names."""
 

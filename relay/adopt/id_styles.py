@@ -32,9 +32,7 @@ def record_style(database: Database, adoption: AdoptionSettings) -> None:
     if not isinstance(adoption.options, TableOptions):
         return
     params = {"table": ".".join(adoption.adapter.table), **IdStyle.of(adoption.options.message_id)._asdict()}
-    # Manually granted privileges may not cover the table, and rows must move regardless.
-    with suppress(ActionRequired):
-        database.run(statement("adopt/id_styles/record"), params)
+    database.run(statement("adopt/id_styles/record"), params)
 
 
 def recorded_style(database: Database, table: tuple[str, str]) -> IdStyle | None:
@@ -54,6 +52,6 @@ def was_forgotten(database: Database, table: tuple[str, str]) -> bool:
 
 
 def has_wake_trigger(database: Database, table: tuple[str, str]) -> bool:
-    """Return whether a bridge has been set up for the table. Its relays may lack the privilege to record that."""
+    """Return whether a bridge has been set up for the table. Before schema 50, nothing else recorded that."""
     schema, name = table
     return database.query(statement("adopt/id_styles/has_wake_trigger"), {"schema": schema, "table": name}) == [(True,)]

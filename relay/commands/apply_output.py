@@ -128,7 +128,7 @@ def _sign(old: object, new: object) -> str:
 def _json_fields(row: Any) -> dict[str, Any]:
     """Return the fields of a `SinkRow` or `RouteRow` for output, named mostly as in the configuration file."""
     if "kind" in row._fields:
-        return {"kind": row.kind, "sink": row.sink, "share": [row.lo, row.hi], "shadow": row.shadow}
+        return {"kind": row.kind, "sink": row.sink, "share": [row.lo, row.hi]}
     order = {"order": "key", "shards": row.shards, "strict": row.strict} if row.shards else {"order": "none"}
     schedule = "relay" if row.hand_over is None else "broker"
     consumers = {"awaits_consumers": True} if row.awaits_consumers else {}
@@ -171,4 +171,4 @@ def _fields_text(row: Any) -> str:
     }
     if "share" in fields and (row.lo, row.hi) == (0, 100):
         fields["share"] = "100%"
-    return ", ".join(f"{name} {text}" for name, text in fields.items() if name not in ("kind", "sink", "shadow"))
+    return ", ".join(f"{name} {text}" for name, text in fields.items() if name not in ("kind", "sink"))

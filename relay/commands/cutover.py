@@ -348,7 +348,7 @@ def _change_share(options: Globals, name: str, share: int, step: str, result_tex
         print_result(result_text, {"adoption": name, "share": share}, as_json=as_json)
         if adoption.is_bridge and 0 < share < 100:
             print_notice(f"warning: {partial_share_warning(name, share)}")
-        after_share_change(database, adoption, log_entry, print_notice, with_head_start=share > 0, keep_reserving=False)
+        after_share_change(database, adoption, log_entry, print_notice, with_head_start=share > 0)
         # Stopping a cut-over must not wait for the broker.
         concerns = _check_new_workers(options, database, adoption) if share else []
     for concern in concerns:

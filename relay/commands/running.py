@@ -67,13 +67,11 @@ def cancel_jobs(database: Database, filters: Filters, *, yes: bool, dry_run: boo
 
 
 def _find(database: Database, filters: Filters) -> list[RunningJob]:
-    """Return the jobs that match, and name the relays whose jobs are missing."""
+    """Return the jobs that match."""
     from relay.admin import messages, running
 
     if filters != messages.Filters(**{name: getattr(filters, name) for name in running.FILTERS}):
         raise UsageError("expected --running only with ids, --sink, --kind or --key, got another filter")
-    for sentence in running.silent_relays(database):
-        print_notice(f"{sentence}; they are among: relay messages list --state claimed")
     return running.listed(database, filters)
 
 

@@ -18,7 +18,7 @@ from relay.commands import Globals
 from relay.commands.connection import database_of, unknown_sink
 from relay.commands.options import duration
 from relay.commands.output import age, describe_hold, print_json
-from relay.errors import ActionRequired, CheckFailed, DatabaseUnavailable, UsageError
+from relay.errors import CheckFailed, DatabaseUnavailable, UsageError
 from relay.runtime.terminal import counted, new_table, one_line, print_table, timestamp
 from relay.runtime.timers import Interval
 
@@ -458,9 +458,7 @@ def _samples(
     lag_timer = Interval(LAG_INTERVAL_S)
     while True:
         try:
-            tables = []
-            with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the tables.
-                tables = _tables_for_sinks(read_adopted(database), sinks)
+            tables = _tables_for_sinks(read_adopted(database), sinks)
             snapshot, backlogs = _read(database, sinks, tables)
             reading = snapshot, read_traffic(database)
             address = database.address()

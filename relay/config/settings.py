@@ -9,7 +9,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby
-from typing import Annotated, Any, ClassVar, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import AfterValidator, ConfigDict, Field, SerializeAsAny, ValidationInfo, field_validator
 
@@ -332,8 +332,6 @@ class Route(Frozen):
     Each message falls into one of 100 buckets. The route takes the buckets from the first number up to, but not
     including, the second.
     """
-    shadow: ClassVar[bool] = False
-    """The value of the column `relay.routes.shadow`. It is not a setting."""
 
     @field_validator("share")
     @classmethod

@@ -30,7 +30,7 @@ from relay.admin.bottlenecks import diagnose
 from relay.adopt.adoptions import Adoptions
 from relay.claims.claim import LostClaim
 from relay.config.settings import Settings
-from relay.database.schema import check_version
+from relay.database.schema import check_relay_privileges, check_version
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.leases import Heartbeat
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, UsageError
@@ -282,6 +282,7 @@ class Service:
         if set_up:
             retry(set_up)
         retry(check_version, database, has_adoptions=bool(self._context.settings.adopt))
+        retry(check_relay_privileges, database)
         database.close()
         self._is_waiting_for_database = False
 

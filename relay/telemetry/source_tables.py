@@ -17,7 +17,7 @@ from relay.runtime.terminal import counted
 MOST_COUNTED: Final = 100_000
 """The number of waiting rows at which the count of a backlog stops."""
 LARGE_BACKLOG: Final = 10_000
-"""The number of due rows from which a table is behind. Relays that report no `is_capped` stop counting there."""
+"""The number of due rows from which a table is behind."""
 STALE_COUNT_S: Final = 30.0
 """The age in seconds from which a count is shown as out of date."""
 BUSY_FRACTION: Final = 0.7
@@ -281,12 +281,10 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
         return SourceTable.without_relay(name, adoption, sink, is_paused)
     for report in reports:
         report["count_age_seconds"] = round(report.get("count_age_seconds", 0) + report["report_age_seconds"], 3)
-    # One working relay is enough, so use the healthiest report. Relays of earlier releases may omit `backlog` or
-    # `is_capped`.
+    # One working relay is enough, so use the healthiest report. A relay reports no `backlog` until it has counted.
     best_report = min(
         reports, key=lambda report: (bool(report.get("waits")), "backlog" not in report, report["count_age_seconds"])
     )
-    best_report.setdefault("is_capped", best_report.get("backlog", 0) >= LARGE_BACKLOG)
     counts = {}
     if best_report.get("share"):
         counts = {field: best_report[field] for field in _COUNT_FIELDS if field in best_report}

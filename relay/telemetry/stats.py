@@ -101,7 +101,7 @@ class SinkStats(BaseModel):
     relays: int = 0
     """The number of relays that serve the sink."""
     working_relays: int | None = None
-    """The number of serving relays whose circuit is closed; None if an earlier release took the snapshot."""
+    """The number of serving relays whose circuit is closed; None if this is not a configured sink."""
     delivered: float = 0.0
     """Messages delivered per second, by all relays over the last minute."""
     failed: float = 0.0
@@ -139,8 +139,7 @@ class SinkStats(BaseModel):
 
     def is_exact(self, field: str) -> bool:
         """Return whether the number in `field`, such as "dead", was counted and not estimated."""
-        # An earlier release stores only `estimated`.
-        return field not in self.inexact if self.inexact else not self.estimated
+        return field not in self.inexact
 
 
 class TableStats(NamedTuple):

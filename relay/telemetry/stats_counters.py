@@ -52,19 +52,16 @@ class Counters(NamedTuple):
         return latencies[bisect_left(cumulative_counts, quantile * cumulative_counts[-1])] / 1e6
 
     def to_row(self) -> dict[str, Any]:
-        """Return the columns of `relay.figures_tallies`. In `latencies`, the pairs of `rounded` follow the buckets,
-        where earlier releases do not look."""
+        """Return the columns of `relay.figures_tallies`. In `latencies`, the pairs of `rounded` follow the buckets."""
         latencies = [*self.latencies, *chain.from_iterable(self.rounded.items())]
         return {"delivered": self.delivered, "failed": self.failed, "latencies": latencies}
 
     @classmethod
     def from_row(cls, delivered: int, failed: int, latencies: Sequence[int]) -> Counters:
-        """Return the counters that `to_row` stored. In a row of an earlier release, each latency is taken to be the
-        lower bound of its bucket."""
+        """Return the counters that `to_row` stored."""
         buckets = latencies[:_BUCKETS]
         pairs = latencies[_BUCKETS:]
-        rounded = zip(pairs[::2], pairs[1::2], strict=False) if pairs else zip((0, *_BOUNDS_US), buckets, strict=False)
-        return cls(delivered, failed, buckets, rounded={us: messages for us, messages in rounded if messages})
+        return cls(delivered, failed, buckets, rounded=dict(zip(pairs[::2], pairs[1::2], strict=False)))
 
 
 def count_batch(began_us: list[int], acknowledged_us: int, failed: int) -> Counters:

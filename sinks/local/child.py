@@ -171,6 +171,5 @@ def _kill_process_group() -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[2:]:  # A relay that started before an upgrade of the package may not pass the pipe.
-        write_on_request(int(sys.argv[2]))
+    write_on_request(int(sys.argv[2]))
     ChildProgram(Connection(int(sys.argv[1]))).run()

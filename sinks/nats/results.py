@@ -27,8 +27,8 @@ class NatsTracker(Tracker):
     Args:
         call: runs a coroutine function with the sink's connection.
         pattern: a wildcard subject that matches all of the sink's subjects.
-        notes: the ramp's stored state. Its key "streams" holds the gaps by stream and consumer, and is missing if an
-            earlier release began the ramp.
+        notes: the ramp's stored state. Its key "streams" holds the gaps by stream and consumer, and is missing in a
+            ramp that an early release has stored.
     """
 
     def __init__(self, call: Callable[..., Any], pattern: str, notes: dict[str, Any]) -> None:

@@ -29,8 +29,8 @@ class StreamTracker(Tracker):
         read: takes a key and a packed request about it, and returns the reply.
         stream: the sink's only stream, or None if it depends on the message. In that case, each stream is tracked from
             its first job on.
-        notes: the ramp's stored state. Its key "streams" holds the gaps by stream and group, and is missing if an
-            earlier release began the ramp.
+        notes: the ramp's stored state. Its key "streams" holds the gaps by stream and group, and is missing in a ramp
+            that an early release has stored.
     """
 
     def __init__(

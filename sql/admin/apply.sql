@@ -15,7 +15,7 @@ select name, shards, max_attempts, hand_over, strict, awaits_consumers, extract(
   from relay.sinks
 
 -- name: configured_routes
-select kind, sink, lo, hi, shadow from relay.routes
+select kind, sink, lo, hi from relay.routes
 
 -- name: sink_messages
 -- Count a sink's pending and dead messages. Writers may be blocked meanwhile, so this must be quick. The condition on the state is always
@@ -79,7 +79,7 @@ select extract(epoch from now() - replaced_at)::float8 from relay.configurations
 
 -- name: remember
 -- Record `digest` as the service's current configuration. `before` is the digest of the rows that this apply found, and is recorded as
--- replaced. It may not be listed yet, if an earlier release wrote those rows or an apply kept a sink for its history.
+-- replaced. It may not be listed yet, if those rows predate schema 42, or an apply kept a sink for its history.
 with ended as (
   update relay.configurations set replaced_at = now()
    where replaced_at is null and service is not distinct from %(service)s::text and digest not in (%(before)s, %(digest)s)
@@ -92,9 +92,8 @@ select %(before)s, now(), %(service)s where %(before)s::bytea <> %(digest)s::byt
 
 -- name: begin
 -- The lock timeout is short, because writers queue behind our request to lock the outbox. The idle timeout ends the session if the command
--- freezes while it holds that lock. The trigger refuse_old_apply reads relay.knows_services.
-select set_config('lock_timeout', '200ms', true), set_config('idle_in_transaction_session_timeout', '15s', true),
-       set_config('relay.knows_services', 'on', true)
+-- freezes while it holds that lock.
+select set_config('lock_timeout', '200ms', true), set_config('idle_in_transaction_session_timeout', '15s', true)
 
 -- name: lock_configuration
 lock table relay.sinks, relay.routes in share row exclusive mode
@@ -121,9 +120,9 @@ delete from relay.routes r
  where r.kind = old_route.kind and r.sink = old_route.sink and r.lo = old_route.lo
 
 -- name: write_routes
-insert into relay.routes (kind, sink, lo, hi, shadow)
-select * from unnest(%(kind)s::text[], %(sink)s::text[], %(lo)s::smallint[], %(hi)s::smallint[], %(shadow)s::boolean[])
-    on conflict (kind, sink, lo) do update set hi = excluded.hi, shadow = excluded.shadow
+insert into relay.routes (kind, sink, lo, hi)
+select * from unnest(%(kind)s::text[], %(sink)s::text[], %(lo)s::smallint[], %(hi)s::smallint[])
+    on conflict (kind, sink, lo) do update set hi = excluded.hi
 
 -- name: delete_sinks
 delete from relay.sinks where name = any(%(name)s)

@@ -139,7 +139,7 @@ select o.id
  where o.sink = any(%(sinks)s) and o.run_at = 'infinity' and o.id = any(%(ids)s)
 
 -- name: unserved
--- The given sinks that no relay delivers now, with the remedy. A relay of an earlier release does not report its sinks.
+-- The given sinks that no relay delivers now, with the remedy.
 select n.sink,
        case when s.name is null then 'is not configured: relay apply'
             when s.paused_at is not null then 'is paused: relay resume ' || s.name
@@ -148,7 +148,7 @@ select n.sink,
   from unnest(%(sinks)s::text[]) as n (sink)
   left join relay.sinks s on s.name = n.sink
  where s.name is null or s.paused_at is not null
-    or not exists (select from relay.live_relays r where r.sinks is null or r.sinks -> n.sink -> 'waits' = 'null')
+    or not exists (select from relay.live_relays r where r.sinks -> n.sink -> 'waits' = 'null')
  order by n.sink
 
 -- name: requeued_fates
@@ -161,7 +161,7 @@ select id, 'arrived_before' from relay.arrived where id = any(%(ids)s)
 -- Whether a sink has a readable history that reaches back to the requeue, has been paused ever since, and is served now.
 select coalesce(%(since)s::timestamptz + s.history > now() and has_column_privilege('relay.history_batches', 'ids', 'select'), false),
        coalesce(s.paused_at <= %(since)s::timestamptz, false),
-       s.paused_at is null and exists (select from relay.live_relays r where r.sinks is null or r.sinks -> s.name -> 'waits' = 'null')
+       s.paused_at is null and exists (select from relay.live_relays r where r.sinks -> s.name -> 'waits' = 'null')
   from (select) nothing
   left join relay.sinks s on s.name = %(sink)s
 

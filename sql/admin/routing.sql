@@ -1,14 +1,13 @@
 -- `relay sinks` and `relay routes`: what `relay apply` has written.
 
 -- name: sinks
--- A relay of an earlier release does not report its sinks, so it is assumed to serve all of them.
 select s.name, s.shards, s.max_attempts, extract(epoch from s.history)::float8, s.paused_reason, s.resharding,
-       (select count(*) from relay.live_relays r where r.sinks is null or r.sinks -> s.name -> 'waits' = 'null')
+       (select count(*) from relay.live_relays r where r.sinks -> s.name -> 'waits' = 'null')
   from relay.sinks s
  order by s.name
 
 -- name: routes
-select r.kind, r.sink, r.lo, r.hi, r.shadow
+select r.kind, r.sink, r.lo, r.hi
   from relay.routes r
  where (%(kind)s::text is null or %(kind)s like r.kind_like) and (%(sink)s::text is null or r.sink = %(sink)s)
  order by r.kind, r.lo, r.sink

@@ -26,17 +26,8 @@ with used as (
 select known.name, o.service, known.name in (select name from used)
   from known left join relay.adoption_owners o using (name)
 
--- name: privileges
-select has_table_privilege('relay.adoption_owners', 'select'), has_table_privilege('relay.source_tables', 'select')
-
 -- name: named_adoptions
 select name, service, true as is_used from relay.adoption_owners
-
--- name: adoptions_of_named_sinks
--- Those of `named_adoptions` that have moved rows to a sink. An adoption and its sink have the same service.
-select t.adoption, s.service, true as is_used
-  from relay.source_tables t join relay.sinks s on s.name = t.sink
- where t.adoption <> '' and s.service is not null
 
 -- name: readers
 -- The adoptions of a table, and whether each is recorded, rather than only reported by a relay without a service.
@@ -81,18 +72,8 @@ select * from unnest(%(name)s::text[], %(service)s::text[])
 -- name: delete_adoptions
 delete from relay.adoption_owners where name = any(%(name)s)
 
--- name: old_relays
--- The versions and hosts of the running relays that do not know about services. If the database has a named service already, and this
--- is no hand-over, only those that have one of `sinks`. `relay init` asks before it migrates, so to_jsonb reads a column that may not exist yet.
-select distinct format('%%s on %%s', coalesce(r.version, 'an early release'), coalesce(r.host, r.worker))
-  from relay.live_relays r
- where coalesce(r.schema_version, 0) < %(first_version)s
-   and (%(is_hand_over)s or r.sinks ?| %(sinks)s::text[]
-        or not exists (select from relay.sinks s where to_jsonb(s) ->> 'service' is not null))
- order by 1
-
 -- name: mark_replaced
--- After a hand-over, the former owner's file is outdated. It is not listed yet if `relay init` or an earlier release wrote its rows.
+-- After a hand-over, the former owner's file is outdated. It is not listed yet if `relay init` wrote its rows, or an apply before schema 42.
 with ended as (
   update relay.configurations set replaced_at = now()
    where replaced_at is null and service is not distinct from %(service)s::text and digest <> %(digest)s

@@ -136,8 +136,8 @@ select worker, host, version, extract(epoch from clock_timestamp() - started_at)
 -- name: relays_differ
 -- Signs of an unfinished upgrade, in the form of the doctor's checks: what was found, a command, and the finding's code.
 with versions as (
-  select coalesce(version, 'unknown') as version, schema_version, count(*) as relays, min(started_at) as since,
-         array_to_string((array_agg(distinct coalesce(host, worker)))[:3], ', ') as hosts
+  select version, schema_version, count(*) as relays, min(started_at) as since,
+         array_to_string((array_agg(distinct host))[:3], ', ') as hosts
     from relay.live_relays
    group by 1, 2
 )
@@ -147,10 +147,10 @@ select format('relays of different versions run: %s', string_agg(format('%s of %
 having count(*) > 1
  union all
 select format('relays of version %s are older than the schema: they know %s, and it is at %s; among their hosts: %s',
-              version, coalesce(schema_version::text, '25 or earlier'), relay.schema_version(), hosts),
+              version, schema_version, relay.schema_version(), hosts),
        'relay status', 'relays_outdated'
   from versions
- where coalesce(schema_version, 25) < relay.schema_version()
+ where schema_version < relay.schema_version()
 
 -- name: traffic
 -- Rows inserted and deleted since the statistics were reset, and the database's clock for computing rates.

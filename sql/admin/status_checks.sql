@@ -46,7 +46,7 @@ select format('%s "%s" moves no jobs: %s',
 -- Schedules whose tick could not be written, or is a minute late.
 select format('schedule "%s" has not written its tick of %s UTC: %s', s.name,
               to_char(s.next_tick at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'),
-              coalesce(s.error, 'start a relay of release 1.7 or later'))
+              coalesce(s.error, 'start a relay'))
   from relay.schedules s
  where s.error is not null or s.next_tick < now() - interval '1 minute'
  order by s.name
@@ -198,7 +198,7 @@ select format('sink "%s" waits for a hand-over from sink "%s" since %s UTC; buck
  order by h.id
 
 -- name: stalled_sessions
--- Stalled relay sessions that no other relay has terminated, because the others use different roles or an earlier release.
+-- Stalled relay sessions that no other relay has terminated, because the others use different roles.
 select format('process %s has held locks for %s s while its relay does not answer, so other relays cannot take over',
               s.pid, round(s.seconds)),
        format('select pg_terminate_backend(%s);', s.pid)
@@ -207,7 +207,7 @@ select format('process %s has held locks for %s s while its relay does not answe
  order by s.pid
 
 -- name: stranded_messages
--- Messages in shards that do not exist, after a manual change or a change of shards by an earlier release.
+-- Messages in shards that do not exist, after a manual change.
 select format('sink "%s" has messages in shards that do not exist, which nobody claims', s.name),
        format('relay reshard %s %s', s.name, s.shards)
   from relay.sinks s
@@ -227,8 +227,7 @@ select format('replay %s has not moved since %s UTC, and keeps all history of si
  order by r.id
 
 -- name: unserved_sinks
--- Sinks that none of the running relays serves. `Status.problems` reports the case that no relay of their service runs. A relay of an
--- earlier release does not report its sinks.
+-- Sinks that none of the running relays serves. `Status.problems` reports the case that no relay of their service runs.
 select format('sink "%s": no relay serves it%s', s.name,
               coalesce(': ' || (select string_agg(distinct format('%s: %s', v.host, v.waits), '; ')
                                   from relay.serving v where v.sink = s.name),
@@ -236,7 +235,6 @@ select format('sink "%s": no relay serves it%s', s.name,
   from relay.sinks s
  where s.paused_at is null
    and exists (select from relay.live_relays r where {admin/services/of_relay} is not distinct from s.service)
-   and not exists (select from relay.live_relays r where r.sinks is null)
    and not exists (select from relay.serving v where v.sink = s.name and v.waits is null)
  order by s.name
 

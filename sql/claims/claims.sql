@@ -86,13 +86,13 @@ select least((select o.id - 1
  order by slice.ordinal
 
 -- name: registered_workers
--- The number of the sink's workers in all relays that can deliver it. A relay of an earlier release reports no number, and counts as 1.
-select coalesce(sum(coalesce((r.sinks -> %(sink)s ->> 'workers')::integer, 1)), 0)
+-- The number of the sink's workers in all relays that can deliver it.
+select coalesce(sum((r.sinks -> %(sink)s ->> 'workers')::integer), 0)
   from relay.relays r
  where case when r.sinks ? %(sink)s and r.sinks -> %(sink)s ->> 'waits' is null and not r.circuits ? %(sink)s then {process/process/is_live} end
 
 -- name: lock_claims
--- A transaction that uses the outbox before it writes a claim must begin with this table lock: see lock_outbox in
+-- A transaction that uses the outbox before it writes a claim must begin with this table lock: see lock_tables in
 -- database/migrate.sql. Unlike LOCK TABLE, a query can be part of another statement, which saves a round trip.
 select from relay.claims where false for key share
 
@@ -143,8 +143,8 @@ select c.token, exists (select from renewed r where r.token = c.token)
  where c.token = any(%(tokens)s)
 
 -- name: narrow_to_keys
--- Let other workers claim the shards of these claims, except for the claimed keys. The marker is a suffix of the worker's name, so relays
--- of earlier releases ignore it and still treat the whole shards as claimed.
+-- Let other workers claim the shards of these claims, except for the claimed keys. The marker is a suffix of the worker's name, which relays
+-- of schema 50 also write and read.
 update relay.claims c
    set worker = c.worker || ' (keys only)'
  where c.ctid = any(array(select ctid from relay.claims where token = any(%(tokens)s) for update skip locked))

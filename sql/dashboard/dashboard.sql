@@ -21,7 +21,7 @@ select name, shards, paused_at, left(paused_reason, 300) as paused_reason, resha
  order by name
 
 -- name: sink_causes
--- The possible reasons why each sink is not delivering. A relay of an earlier release does not report its sinks.
+-- The possible reasons why each sink is not delivering.
 with relays as materialized (
   select sinks, circuits from relay.live_relays
 ), jobs as materialized (
@@ -32,7 +32,7 @@ with relays as materialized (
 )
 select s.name, s.paused_at is not null as is_paused, left(s.paused_reason, 300) as paused_reason, s.resharding,
        (select left(min(r.circuits ->> s.name), 300) from relays r) as circuit,
-       exists (select from relays r where r.sinks is null or r.sinks -> s.name -> 'waits' = 'null') as is_served,
+       exists (select from relays r where r.sinks -> s.name -> 'waits' = 'null') as is_served,
        (select left(min(r.sinks -> s.name ->> 'waits'), 300) from relays r) as waits, j.jobs, j.seconds
   from relay.sinks s
   left join jobs j on j.sink = s.name

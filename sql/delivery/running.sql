@@ -95,7 +95,3 @@ delete from relay.outbox
  where ctid = (select o.ctid from relay.outbox o
                 where o.sink = %(sink)s and o.shard = %(shard)s and o.run_at is null and o.id = %(id)s
                 limit 1)
-
--- name: silent_relays
--- The running relays that are too old to report their jobs.
-select r.worker, r.version from relay.live_relays r where coalesce(r.schema_version, 0) < 40 order by r.started_at

@@ -38,12 +38,10 @@ select task.kind
  limit 10
 
 -- name: unserved_sinks
--- A relay of an earlier release does not report its sinks, so it is assumed to serve all of them.
 select s.name
   from relay.sinks s
  where not exists (select from relay.live_relays r
-                    where r.sinks is null
-                       or pg_catalog.jsonb_extract_path(r.sinks, s.name, 'waits') operator(pg_catalog.=) 'null')
+                    where pg_catalog.jsonb_extract_path(r.sinks, s.name, 'waits') operator(pg_catalog.=) 'null')
  order by 1
 
 -- name: has_messages

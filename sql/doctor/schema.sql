@@ -102,7 +102,6 @@ with tables as (
            from tables t cross join unnest(array['select', 'insert', 'update', 'delete']) privilege
           where r.acts_as = 'relay_worker' and t.relkind in ('r', 'p', 'v')
             and (privilege = 'select' or t.relkind <> 'v' and t.relname not in ('migrations', 'audit', 'actions'))
-            and t.relname <> 'message_id_styles' -- Rows move without it.
             and t.oid not in (select inhrelid from pg_inherits)
             and not has_table_privilege(r.oid, t.oid, privilege)
          union all

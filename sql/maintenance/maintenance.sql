@@ -62,7 +62,7 @@ update relay.outbox
 -- name: next_due
 -- Returns three values, so that an idle relay needs only one query:
 -- 1. The seconds until the next scheduled message, schedule, stuck key or probe of a destination is due.
--- 2. The rows of relay.destinations, as JSON. Only earlier releases can store more than 1,000 for a sink.
+-- 2. The rows of relay.destinations, as JSON.
 -- 3. The time before which no message or key is due.
 -- ORDER BY with LIMIT replaces min(), which reads all rows if the planner expects no match, as it does for an outbox with one sink.
 select date_part('epoch', least(

@@ -37,13 +37,12 @@ select s.name, r.worker, s.report ->> 'destination', (s.report ->> 'since')::flo
    and s.report ->> 'destination' is not null
 
 -- name: adoptions_of_others
--- The adoptions whose tables another relay reads, or only waits to read, and their sinks. Releases up to 1.19 do not report
--- `has_failed`, so the SQLSTATE of a lock timeout tells.
+-- The adoptions whose tables another relay reads, or only waits to read, and their sinks.
 select distinct a.name, a.report ->> 'sink'
   from relay.relays r
  cross join lateral jsonb_each(r.adoptions) as a (name, report)
  where r.worker <> %(worker)s and {process/process/is_live}
-   and (a.report ->> 'waits' is null or a.report -> 'has_failed' = 'false' or a.report ->> 'waits' like '%%(55P03)')
+   and (a.report ->> 'waits' is null or a.report -> 'has_failed' = 'false')
 
 -- name: is_served_without_tables
 -- Whether another relay has one of these sinks, and no adoption. The sink's messages then come from elsewhere.

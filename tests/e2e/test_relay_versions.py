@@ -35,7 +35,7 @@ def test_status_and_the_doctor_name_relays_that_differ_or_are_older_than_the_sch
             [(code, text)] = warnings().items()
             assert (code, OURS in text, "99.0.1" in text) == ("relays_differ", True, True)
 
-            conn.execute(OTHER, ["unnumbered", "0.1.0", None])
+            conn.execute(OTHER, ["earlier", "0.1.0", newest_version() - 1])
             outdated = warnings()["relays_outdated"]
             assert ("0.1.0" in outdated, "web-7" in outdated, "99.0.1" in outdated) == (True, True, False)
             assert outdated in relay("status", "--check"), "a rollout is no reason to wake somebody"

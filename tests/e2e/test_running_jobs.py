@@ -165,9 +165,6 @@ def test_a_job_can_be_stopped_while_its_relay_waits_for_it_to_shut_down(outbox, 
     assert outbox.is_empty()
 
 
-def test_the_command_names_what_it_cannot_see_or_do(outbox, cli):
-    outbox.sql("insert into relay.relays (worker, version, schema_version) values ('web-1:7:ab', '1.6.0', 39)")
-    said = cli.run("messages", "list", "--running", "--json")
-    assert (said.stdout, "web-1:7:ab has version 1.6.0" in said.stderr) == ("[]\n", True)
+def test_the_command_refuses_what_it_cannot_do(outbox, cli):
     for wrong in (["list", "--error", "x"], ["list", "--after", "1"], ["cancel", "--yes"]):
         assert cli.run("messages", *wrong, "--running").returncode == 2

@@ -16,6 +16,7 @@ from psycopg.errors import InsufficientPrivilege
 from psycopg.sql import SQL, Identifier
 
 from relay import Event, enqueue, enqueue_many, publish, publish_many
+from tests.harness.notifications import IDLE
 from tests.servers.postgres import every_postgres
 
 pytestmark = every_postgres
@@ -41,7 +42,7 @@ def owner(relay_database_url: str) -> Iterator[Connection]:
         conn.execute(DECOYS)
         conn.execute("insert into relay.sinks (name, shards, strict) values ('a', 8, true), ('b', 0, false)")
         conn.execute("insert into relay.routes (kind, sink) values ('*', 'a'), ('both', 'b')")
-        conn.execute("insert into relay.relays (worker, idle_until) values ('idle', now() + interval '1 hour')")
+        conn.execute(IDLE)
         yield conn
 
 

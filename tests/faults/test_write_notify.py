@@ -121,7 +121,7 @@ def test_a_notification_names_the_sinks_and_is_sent_only_for_those_that_a_relay_
 
 
 def test_notifications_end_when_the_registration_of_a_dead_relay_has_run_out(conn, listener) -> None:
-    listener.execute("insert into relay.relays (worker, idle_until) values ('dead', now() + interval '0.1 s')")
+    listener.execute(IDLE.replace("1 hour", "0.1 s"))
 
     def is_silent():
         publish(conn, "k", 1)

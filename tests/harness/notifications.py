@@ -7,7 +7,12 @@ from psycopg import Connection
 
 from tests.harness.pgbench import CONNECTIONS, ORDERS, pgbench
 
-IDLE = "insert into relay.relays (worker, idle_until) values ('idle', now() + interval '1 hour')"
+IDLE = """
+insert into relay.relays (worker, idle_until, sinks)
+select 'idle', now() + interval '1 hour', jsonb_object_agg(n, '{"watch": "listens"}'::jsonb)
+  from generate_series(1, 300) n
+"""
+"""A relay that listens for so many sinks that the hash of every name is among theirs."""
 WAITING = "select count(*) from pg_locks where locktype = 'object' and objid = 0 and not granted"
 COMMITS_EACH = 50
 

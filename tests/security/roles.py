@@ -19,7 +19,8 @@ insert into relay.sinks (name, shards, strict, hand_over)
 values ('a', 8, true, null), ('b', 0, false, 900), ('c', 4, false, null);
 insert into relay.routes (kind, sink, lo, hi)
 values ('*', 'a', 0, 100), ('both', 'b', 0, 100), ('half\\%', 'b', 0, 50), ('half\\%', 'c', 50, 100);
-insert into relay.relays (worker, idle_until) values ('idle', now() + interval '1 hour');
+insert into relay.relays (worker, idle_until, sinks)
+select 'idle', now() + interval '1 hour', jsonb_object_agg(name, '{"watch": "listens"}'::jsonb) from relay.sinks;
 """
 
 

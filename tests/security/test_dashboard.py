@@ -217,6 +217,7 @@ def test_what_others_wrote_is_never_markup(stage: Stage, served: Served) -> None
         "relays set worker = $1, version = $1, sinks = jsonb_build_object($1, jsonb_build_object('waits', $1)),"
         " adoptions = jsonb_build_object($1, jsonb_build_object('table', $1, 'sink', $1, 'waits', $1))",
         "claims set worker = $1",
+        "running_jobs set kind = $1, key = $1, relay = $1",
         "routes set kind = $1",
     ):
         stage.sql(f"update relay.{change}".replace("$1", f"$x${SCRIPT}$x$::text"))

@@ -28,12 +28,6 @@ def test_a_percentile_is_never_too_high_and_at_most_six_percent_too_low(seed):
         assert exact * 0.94 <= stored.latency(quantile) <= exact
 
 
-def test_a_row_of_an_earlier_release_counts_with_the_lower_bounds_of_its_buckets():
-    counters = count_batch([0] * 10, 360_000_000, failed=0)
-    assert counters.to_row()["latencies"][:19] == counters.latencies
-    assert Counters.from_row(10, 0, counters.latencies).latency(0.99) == 300
-
-
 def test_held_messages_have_not_failed():
     metrics, settlement = Metrics(), Settlement()
     settlement.on_hold[1] = [object()] * 3

@@ -199,7 +199,7 @@ class Setup:
             )
 
     def record_id_styles(self) -> None:
-        """Record what relays also do, because those of an earlier release may be the only ones to run."""
+        """Record what relays also do, because `relay init` may be repeated before a relay has run."""
         for adoption in self.adoptions:
             record_style(self.database, adoption)
 
@@ -210,7 +210,7 @@ class Setup:
             is_patient: an index waits for older transactions, however long they last.
         """
         for adoption in filter(self._needs_head_start, self.adoptions):
-            head_start.turn_on(self.database, adoption, self.on_notice, keep_reserving=True)
+            head_start.turn_on(self.database, adoption, self.on_notice)
             # `relay cutover set` does this for a running cut-over.
             if keeps_head_start(self.database, adoption):
                 faults.recompile_trigger(self.database, adoption)

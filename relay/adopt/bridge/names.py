@@ -101,7 +101,7 @@ def _former_sink(database: Database, planner: Planner, table_name: str) -> Forme
 
 
 def _former_sinks(database: Database, table_name: str) -> list[FormerSink]:
-    with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the audit log.
+    with suppress(ActionRequired):  # The schema need not exist yet, and this role need not have access to it.
         return [
             FormerSink(*row) for row in database.query(statement("adopt/bridge/former_sink"), {"table": table_name})
         ]

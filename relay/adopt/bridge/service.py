@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from relay.admin.consent import check_no_old_relays
 from relay.admin.ownership import SEE_SERVICES, OwnedName, Owners, describe_service, read_owners
 from relay.adopt.bridge.config_file import ConfigFile
 from relay.adopt.bridge.names import names_of_table, read_known_names
@@ -28,7 +27,6 @@ def choose_service(
 
     Raises:
         UsageError: the table or the file's sinks belong to another service. Only `relay apply` hands them over.
-        ActionRequired: relays of an older release prevent the first named service.
     """
     if requested and settings.service not in (None, requested):
         origin = settings.sources.origin(("service",))
@@ -46,8 +44,6 @@ def choose_service(
                     f'{subject} belongs to {describe_service(owners[name])}, with {name.type} "{name.name}". Use that '
                     f"configuration. To hand it over to {describe_service(service)}, {SEE_SERVICES}"
                 )
-    if service:
-        check_can_name(database)
     if service or table_names or applied_sinks:
         return ServiceChoice(service, [])
     return ServiceChoice(None, sorted({name.name for name in owners if name.type != "schedule"}))
@@ -62,9 +58,3 @@ def read_all_owners(database: Database) -> Owners:
         with suppress(SchemaMismatch):
             owners |= read_owners(database.query, None)
     return owners
-
-
-def check_can_name(database: Database) -> None:
-    """Refuse before anything is written, if the database is not ready for a named service."""
-    with suppress(SchemaMismatch):  # Without a schema, no relay runs.
-        check_no_old_relays(database.query)

@@ -116,8 +116,7 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
         return _lost_trigger_faults(database, params, share) if expected_trigger else []
     subject = f"the head start's trigger on {table}"
     command = _set_command(name, share)
-    is_inherited = trigger.reserves_jobs and head_start.may_inherit(adoption)
-    if expected_trigger is None and not is_inherited:
+    if expected_trigger is None:
         if head_start.is_possible(adoption):
             return []
         cause = (
@@ -128,7 +127,7 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
     if not trigger.is_enabled:
         cause = f"{subject} is disabled, so existing workers take the relays' jobs; run"
         return [Fault("cutover_trigger_lost", cause, f"{_ddl(database, 'enable', adoption)};")]
-    if reason := _mismatch_reason(adoption.adapter, trigger, expected_trigger.source if expected_trigger else ""):
+    if reason := _mismatch_reason(adoption.adapter, trigger, expected_trigger.source):
         cause = f"{subject} is outdated, so existing workers can take the relays' jobs: {reason}; as its owner, run"
         return [Fault("cutover_trigger_unfit", cause, command)]
     return []
@@ -184,8 +183,10 @@ def _lost_trigger_faults(database: Database, params: dict[str, Any], share: int)
 def _mismatch_reason(library: Library, trigger: InstalledTrigger, expected_source: str) -> str | None:
     """Return why the trigger does not fit the table; None if it fits.
 
-    A source that differs from `expected_source` may still fit, because the triggers of older releases keep working.
+    A source that differs from `expected_source` may still fit, because an upgrade of the relay replaces no trigger.
     """
+    if trigger.reserves_jobs and not library.reserves_jobs():
+        return 'it reserves jobs, but head_start_by is not "reservation"'
     columns = set(library.installed[library.table])
     known_names = _quoted_names(trigger.source)
     if missing_columns := known_names - _quoted_names(expected_source) - columns - set(library.table):

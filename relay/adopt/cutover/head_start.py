@@ -55,8 +55,6 @@ class Trigger(NamedTuple):
     """The body of the trigger function."""
     create: list[str]
     """The statements that install the trigger. They drop the function first, as replacing it would keep its owner."""
-    released: Sequence[str] = ()
-    """The bodies that earlier releases generated for the same configuration. Relays still accept them."""
 
 
 class _InstalledTrigger(NamedTuple):
@@ -79,57 +77,37 @@ def names(adoption: AdoptionSettings) -> dict[str, Any]:
 def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Trigger | None:
     """Return the SQL of the adoption's head-start trigger, or None if it gets no trigger. Nothing is installed.
 
-    If a reserving trigger from an earlier release is still installed, the result is a reserving trigger too. Call
-    `table_checks.problems` first.
+    Call `table_checks.problems` first.
     """
-    row = conn.execute(statement("adopt/cutover/head_start/installed"), names(adoption)).fetchone()
-    is_inherited = may_inherit(adoption) and row is not None and _InstalledTrigger(*row).is_deferred
-    return _build_trigger(conn, adoption, "reservation" if is_inherited else adoption.adapter.head_start_method())
-
-
-def may_inherit(adoption: AdoptionSettings) -> bool:
-    """Return whether the adoption may keep a reserving trigger that an earlier release installed by default."""
-    library = adoption.adapter
-    return bool(adoption.head_start) and isinstance(library, Table) and library.options.allows_delay
-
-
-def _build_trigger(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, method: HeadStartMethod | None
-) -> Trigger | None:
+    method = method_of(adoption)
     library = adoption.adapter.for_new_rows()
     column = library.time_column()
     delay_column = delays.column_of(library)
     gate = ("gate_function", "gate")
-    older_sources = []
     if method == "reservation":
         source = reservations.trigger_source(conn, adoption)
         parts: tuple[str, ...] = (*gate, "reserving_function", "returning_trigger", "deferred_trigger")
     elif method == "delay" and delay_column:
         source = delays.trigger_source(conn, adoption, delay_column)
         parts = (*gate, "noting_function", "gated_trigger")
-        older_sources = [_delay_trigger_source(conn, adoption, column)] if column else []
     elif method == "delay" and column:
-        source = _delay_trigger_source(conn, adoption, column, only_movable=True)
-        older_sources = [_delay_trigger_source(conn, adoption, column)]
+        source = _delay_trigger_source(conn, adoption, column)
         # A gate stops the delays partway through a bulk insert, so the last jobs would overtake the first. Some
         # libraries promise an order, so only a trigger that runs at the commit gets a gate.
         parts = (*gate, "function", "deferred_trigger") if library.delays_at_commit else ("function", "trigger")
     else:
         return None
-    return Trigger(source, [definition(conn, adoption, name, source) for name in ("drop", *parts)], older_sources)
+    return Trigger(source, [definition(conn, adoption, name, source) for name in ("drop", *parts)])
 
 
-def _delay_trigger_source(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, column: TimeColumn, *, only_movable: bool = False
-) -> str:
+def _delay_trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings, column: TimeColumn) -> str:
     """Return the body of the trigger function that gives new jobs a published time.
 
-    Args:
-        only_movable: the trigger leaves out the jobs that the library knows to be untranslatable.
+    The trigger leaves out the jobs that the library knows to be untranslatable.
     """
     library = adoption.adapter.for_new_rows()
     new_row: Composable = SQL(statement("adopt/cutover/head_start/new_row").strip())
-    if only_movable and library.has("movable") and adoption.otherwise != "raw":
+    if library.has("movable") and adoption.otherwise != "raw":
         new_row = library.statement("movable")
     sample = library.statement("sample", jobs=new_row)
     default_delay = SQL(statement("adopt/cutover/head_start/delay")).format(column=identifier(column.name))
@@ -225,16 +203,11 @@ def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     return [grantable_by_role.get(privileges.role, privileges) for privileges in basic_missing_grants]
 
 
-def turn_on(
-    database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback, *, keep_reserving: bool = False
-) -> None:
+def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
     """Give the native table the head-start trigger that the configuration needs, and drop any other.
 
     If no head start is possible or configured, or a change fails, `on_notice` gets a warning. If the tables do not
     match the library, this silently does nothing.
-
-    Args:
-        keep_reserving: keep an installed trigger that reserves jobs, even if the configuration does not choose it.
     """
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
@@ -244,10 +217,6 @@ def turn_on(
         was_reserving = _is_reserving(adoption, _read_trigger(database, adoption))
         statements = changes(database, adoption)
         missing_privileges = missing_grants(conn, adoption) if method else []
-    if was_reserving and keep_reserving and method != "reservation":
-        remedy = f"relay cutover set {adoption.name} SHARE replaces the trigger"
-        on_notice(one_line(f"warning: {APPEND_ONLY}. If that is not so, {remedy}"))
-        return
     if statements:
         only_drops = len(statements) == 1
         if was_reserving or only_drops:
@@ -269,7 +238,7 @@ def changes(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return the statements that `turn_on` would run. Call `table_checks.problems` first, in the same transaction."""
     conn = database.connection()
     installed = _read_trigger(database, adoption)
-    trigger = _build_trigger(conn, adoption, method_of(adoption))
+    trigger = trigger_of(conn, adoption)
     if trigger is None:
         return [definition(conn, adoption, "drop")] if installed else []
     lacks_gate = installed is not None and _is_reserving(adoption, installed) and not installed.has_gate
@@ -277,16 +246,13 @@ def changes(database: Database, adoption: AdoptionSettings) -> list[str]:
 
 
 def is_installed(database: Database, adoption: AdoptionSettings, trigger: Trigger) -> bool:
-    """Return whether the native table has this trigger, or that of an earlier release for the same configuration.
+    """Return whether the native table has this trigger.
 
     Comments do not count, because they differ between releases. Replacing a trigger that works would lock the native
     table, and would need its owner.
     """
     installed = _read_trigger(database, adoption)
-    if installed is None:
-        return False
-    accepted_sources = (trigger.source, *trigger.released)
-    return code_tokens(installed.source) in map(code_tokens, accepted_sources)
+    return installed is not None and code_tokens(installed.source) == code_tokens(trigger.source)
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:

@@ -47,16 +47,15 @@ class HeadStart:
         """
         adoption = self._adoption
         method = method_of(adoption)
-        may_inherit = head_start.may_inherit(adoption)
         # If the skip list is full, further skipped jobs cannot be published, and a condition would hide them forever.
         would_hide_skipped = method == "condition" and len(skipped) >= MAX_SKIPPED
-        if would_hide_skipped or not (method or may_inherit):
+        if would_hide_skipped or not method:
             self.on = False
         elif self._renewal.fire():
             published_ids = skipped if method == "condition" else ()
             params = {
                 "at_insert": method == "delay",
-                "at_commit": method in ("delay", "reservation") or may_inherit,
+                "at_commit": method in ("delay", "reservation"),
                 "workers_remain": adoption.workers_remain,
                 "checks": head_start.checks_of(adoption),
                 "condition": claim_condition.digest(adoption) if method == "condition" else None,

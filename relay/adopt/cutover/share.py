@@ -20,24 +20,16 @@ def after_share_change(
     on_notice: NoticeCallback,
     *,
     with_head_start: bool,
-    keep_reserving: bool = True,
 ) -> None:
     """Give the relays a head start if asked, and add the job counts to the log row with the id `line`."""
     if with_head_start:
-        give_head_start(database, adoption, on_notice, keep_reserving=keep_reserving)
+        give_head_start(database, adoption, on_notice)
     log_counts(database, adoption, log_id, on_notice)
 
 
-def give_head_start(
-    database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback, *, keep_reserving: bool = True
-) -> None:
-    """Create the trigger for a head start if it is missing. A cut-over works without it, but fewer jobs move.
-
-    Args:
-        keep_reserving: see `head_start.turn_on`. Removing a reserving trigger can lower the real share, so only a
-            command whose warnings an operator reads should pass False.
-    """
+def give_head_start(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
+    """Create the trigger for a head start if it is missing. A cut-over works without it, but fewer jobs move."""
     try:
-        head_start.turn_on(database, adoption, on_notice, keep_reserving=keep_reserving)
+        head_start.turn_on(database, adoption, on_notice)
     except RelayError as error:
         on_notice(f"warning: {head_start.LOW_SHARE_WARNING}: {error}")

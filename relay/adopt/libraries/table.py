@@ -19,8 +19,7 @@ from relay.adopt.libraries.custom_table.failing_rows import FailingRow
 from relay.adopt.libraries.custom_table.fragments import AND, LOCAL, TRUE, Fragments, literal_array, part
 from relay.adopt.libraries.custom_table.indexes import NeededIndex, find_needed_indexes
 from relay.adopt.libraries.custom_table.large_objects import unread_large_objects
-from relay.adopt.libraries.custom_table.options import Expression, Source, columns_of
-from relay.adopt.libraries.custom_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
+from relay.adopt.libraries.custom_table.options import Expression, Source, TableOptions, columns_of
 from relay.adopt.libraries.custom_table.serial_ids import serial_id_warning
 from relay.adopt.libraries.custom_table.versions import next_version, version_columns
 from relay.adopt.libraries.custom_table.write_order import find_write_order

@@ -60,8 +60,7 @@ def take(
 
 
 def take_params(adoption: AdoptionSettings) -> dict[str, Any]:
-    # The statements of released plug-ins may use the parameter `lead`, the number of leading jobs to skip.
-    return {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes, "lead": 0}
+    return {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes}
 
 
 def read_jobs(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from contextlib import suppress
 from typing import Final
 
 from relay.adopt.id_styles import record_style
@@ -12,7 +11,6 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
@@ -49,10 +47,7 @@ class Reporter:
         adoption = self._adoption
         row = {"table": ".".join(adoption.adapter.table), "adoption": adoption.name, "sink": adoption.sink}
         params = {**row, "is_permanent": adoption.is_bridge}
-        # Manually granted privileges may not cover relay.source_tables. The statistics report that problem, and rows
-        # must move regardless.
-        with suppress(ActionRequired):
-            self._database.run(statement("admin/source_tables/note_adoption"), params)
+        self._database.run(statement("admin/source_tables/note_adoption"), params)
         record_style(self._database, adoption)
         self._is_registered = True
         self._transfer.log_risks(self._sinks)

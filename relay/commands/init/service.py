@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from relay.adopt.bridge.service import check_can_name, read_all_owners
+from relay.adopt.bridge.service import read_all_owners
 from relay.commands.connection import open_database
 from relay.commands.init.console import fitted
 from relay.commands.output import print_notice
@@ -42,7 +42,6 @@ def ask_for_service(database: Database, other_names: Sequence[str]) -> str | Non
     print_notice(fitted([introduction], sys.stderr))
     if not click.confirm("Is this a separate service?", err=True):
         return None
-    check_can_name(database)
     used_names = set(read_all_owners(database).values())
     name = _ask_for_name()
     while problem := _name_problem(name, used_names):

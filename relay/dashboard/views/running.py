@@ -12,4 +12,4 @@ ROWS = 200
 
 def jobs(visit: Visit) -> Response:
     panel = visit.panel(lambda database: running.listed(database, messages.Filters()), primary=True)
-    return visit.render("running", jobs=panel, silent=visit.panel(running.silent_relays, primary=True), rows=ROWS)
+    return visit.render("running", jobs=panel, rows=ROWS)

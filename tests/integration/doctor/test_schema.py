@@ -11,11 +11,11 @@ from tests.integration.doctor.system import HOSTILE, System, quoted
 def test_schema_that_is_older_or_newer(system: System) -> None:
     system.sql("insert into relay.migrations (version, name) values (9999, 'future')")
     assert system.doctor().one("schema_version", "newer")["command"] == "pip install --upgrade '.[relay]'"
-    system.sql("delete from relay.migrations where version > 10; drop table relay.paces, relay.holds cascade")
+    system.sql("delete from relay.migrations; drop function relay.schema_version; drop table relay.paces cascade")
     system.sql("alter table relay.outbox set (autovacuum_enabled = off)")
     report = system.doctor()
     assert report.problems == {"schema_version", "autovacuum_off"}
-    assert report.one("schema_version", "is at version 10")["command"] == "relay migrate"
+    assert report.one("schema_version", "is at version 20")["command"] == "relay migrate"
 
 
 def test_code_in_the_place_of_our_tables_is_not_run(system: System) -> None:
@@ -94,12 +94,6 @@ def test_roles_that_lack_rights_or_have_too_many(system: System) -> None:
     system.cures("rights_missing", "role app lacks")
     system.sql("grant select on relay.dead to app")
     system.cures("rights_excessive", "app has select on relay.dead")
-
-
-def test_a_relay_needs_no_privilege_on_the_record_of_id_styles(system: System) -> None:
-    url = system.role("worker", "in role relay_worker")
-    system.sql("revoke all on relay.message_id_styles from relay_worker")
-    assert not system.doctor(url=url).problems
 
 
 def test_group_role_that_is_missing(system: System) -> None:

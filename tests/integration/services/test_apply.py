@@ -1,6 +1,5 @@
 """An apply changes only its own service, and needs consent for whatever affects another."""
 
-import json
 import os
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +12,6 @@ from relay.admin.routes import RouteRow, new_overlaps
 from tests.harness.command import Command
 from tests.harness.facts import Facts
 from tests.harness.temporary_roles import role
-from tests.integration.adopt.bridge.conftest import running
 from tests.integration.services.conftest import ADD_JOBS, CONFIGURATION, JOBS, adoption, schedule, sink
 from tests.servers.base import autocommit, wait_until
 
@@ -255,7 +253,7 @@ def test_a_service_is_renamed_without_making_another_ones_file_outdated(shared):
         {"dunning": "finance"},
         {"bills": "finance"},
     ]
-    shared.sql("set relay.knows_services = on; delete from relay.routes")
+    shared.sql("delete from relay.routes")
     assert "replaced" not in shop.relay.json("apply", "--unless-replaced")
 
 
@@ -263,7 +261,7 @@ def test_another_deployment_does_not_make_a_file_outdated(shared, teams):
     shop, billing = teams
     os.utime(shop.write(sink("jobs", "Send*")).deploy().file, (1, 1))
     billing.write(sink("invoices")).deploy()
-    shared.sql("set relay.knows_services = on; delete from relay.routes")
+    shared.sql("delete from relay.routes")
     assert "replaced" not in shop.relay.json("apply", "--unless-replaced")
 
 
@@ -276,17 +274,6 @@ def test_only_an_empty_sinks_section_removes_a_service(shared, teams):
         assert billing.write(text).relay.run("apply", "--yes").stderr == Facts("expected sinks")
     billing.write("[sinks]\n").deploy()
     assert (shared.owners(), shared.owners("schedules")) == ({"jobs": shop.service}, {})
-
-
-def test_a_file_without_a_name_that_is_alone_needs_no_new_privilege(shared):
-    shared.sql(JOBS.format("jobs") + "insert into jobs (job_class, args) values ('Note', '[]')")
-    shared.sql("alter table relay.adoption_owners rename to hidden")
-    shop = shared.team().write(sink("jobs"), adoption("jobs", "jobs", "jobs"))
-    assert "service" not in json.dumps(shop.relay.json("apply"))
-    shop.relay("run", "--drain")
-    assert shared.sql("select count(finished_at) from jobs") == [(1,)]
-    assert "check_failed" not in shop.findings()
-    assert shop.write(sink("jobs")).problems().count("\n") == 1, "only the adoption that was dropped"
 
 
 def test_manual_grants_keep_working_after_another_team_has_named_its_service(shared):
@@ -302,17 +289,18 @@ def test_manual_grants_keep_working_after_another_team_has_named_its_service(sha
             grant usage on schema relay to {name};
             grant all on all tables in schema relay, public to {name};
             grant all on all sequences in schema relay to {name};
-            grant execute on all functions in schema relay to {name};
-            revoke all on relay.adoption_owners from {name}""")
+            grant execute on all functions in schema relay to {name}""")
         shop.relay = Command(url, shop.file.parent)
         shop.relay("run", "--drain")
         assert shared.sql("select count(finished_at) from jobs") == [(5,)]
         assert (shop.relay("apply"), shop.problems()) == ("no difference\n", "")
         assert shop.write(sink("jobs"), sink("invoices")).refusal() == Facts('sink "invoices" belongs to')
 
-        shared.sql(f"revoke all on relay.schedules, relay.source_tables from {name}; {ADD_JOBS.format('jobs', 6, 9)}")
-        with running(shop.write(sink("jobs"), adoption("jobs", "jobs", "jobs")).relay, "run"):
-            wait_until(lambda: shared.sql("select count(finished_at) from jobs") == [(9,)], timeout=60)
+        shared.sql(f"revoke select on relay.adoption_owners from {name}")
+        shared.sql(f"revoke update on relay.source_tables from {name}")
+        refused = shop.write(sink("jobs"), adoption("jobs", "jobs", "jobs")).relay.run("run")
+        assert (refused.returncode, len(refused.stderr.splitlines())) == (1, 1)
+        assert refused.stderr == Facts("select on relay.adoption_owners, update on relay.source_tables ... grant")
 
 
 def test_an_operator_can_still_set_the_percentage_of_a_cutover(shared, teams):

@@ -73,13 +73,6 @@ def test_a_new_bridge_avoids_the_name_of_an_adoption_that_has_never_run(shared, 
     assert shared.owners("adoption_owners") == {"jobs": "shop", "jobs-2": "billing"}
 
 
-def test_a_relay_of_an_older_release_is_reported_before_the_file_is_written(shared, init):
-    shared.sql("insert into relay.relays (worker, host, version, schema_version) values ('w', 'web-1', '1.19.1', 47)")
-    billing = shared.team()
-    done = billing.relay.run(*init("jobs", "--service", "billing", "--yes"))
-    assert (done.returncode, done.stderr, billing.file.exists()) == (1, Facts("1.19.1 ... web-1 ... upgrade"), False)
-
-
 def test_a_second_migration_into_an_existing_sink_belongs_to_the_service(shared, init, redis_url):
     billing = shared.team("billing").write(sink("all", type="sidekiq", url=redis_url)).deploy()
     billing.relay("init", "--table", "jobs", "--sink", "all", "--migrate", "--yes")

@@ -13,6 +13,7 @@ import pytest
 from psycopg import Connection
 
 from relay import enqueue
+from tests.harness.notifications import IDLE
 from tests.servers.base import wait_until
 from tests.servers.postgres import every_postgres
 
@@ -102,7 +103,7 @@ def test_serializable_writers_of_different_keys_do_not_conflict(relay_database_u
     conn = psycopg.connect(relay_database_url, autocommit=True)
     conn.execute("insert into relay.sinks (name, hand_over) values ('emails', 900), ('audit', null)")
     conn.execute("insert into relay.routes (kind, sink) values ('*', 'emails'), ('both', 'audit')")
-    conn.execute("insert into relay.relays (worker, idle_until) values ('idle', now() + interval '1 hour')")
+    conn.execute(IDLE)
     with conn, psycopg.connect(relay_database_url) as one, psycopg.connect(relay_database_url) as other:
         for writer in (one, other):
             writer.isolation_level = psycopg.IsolationLevel.SERIALIZABLE

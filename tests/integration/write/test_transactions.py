@@ -26,6 +26,7 @@ from sqlalchemy.ext import asyncio as sa_asyncio
 from relay import enqueue, enqueue_many, publish, publish_many
 from relay.database.migrations import migrations, script
 from relay.errors import NoTransaction, UsageError
+from tests.harness.notifications import IDLE
 from tests.harness.orm_writers import django_database
 from tests.servers.postgres import migrate, new_cluster, new_database
 
@@ -43,7 +44,7 @@ def preparing_url(preparing_server: str) -> Iterator[str]:
     with new_database(preparing_server) as url:
         migrate(url)
         with psycopg.connect(url, autocommit=True) as conn:
-            conn.execute("insert into relay.relays (worker, idle_until) values ('idle', now() + interval '1 hour')")
+            conn.execute(IDLE)
         yield url
 
 

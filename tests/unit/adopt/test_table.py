@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from relay.adopt.libraries.table import Table, TableOptions
+from relay.adopt.libraries.custom_table.options import TableOptions
+from relay.adopt.libraries.table import Table
 from relay.adopt.library import Place
 from tests.harness.facts import Facts
 from tests.unit.configured import MEMORY, problems

@@ -126,7 +126,7 @@ class Driver:
         """Return the progress after one more check."""
         progress = previous.model_copy(deep=True)
         now = database_now(self._database)
-        if not progress.tallies:  # An earlier release began this ramp.
+        if not progress.tallies:  # A ramp that was stored before release 1.3 has none.
             progress.tallies = [Tally(share=progress.share, since=now)]
             progress.complete_at = None
         was_watched = (

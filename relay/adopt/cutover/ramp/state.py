@@ -1,8 +1,7 @@
 """A ramp's plan and progress, which are stored in the ramp's newest row of `relay.cutover_log`.
 
-Every change of share adds a row to that log, even if an older release makes the change. So a ramp is in control exactly
-as long as it wrote the newest such row. Times are seconds since 1970 by the database's clock. The field names are
-stored as JSON keys.
+Every change of share adds a row to that log. So a ramp is in control exactly as long as it wrote the newest such row.
+Times are seconds since 1970 by the database's clock. The field names are stored as JSON keys.
 """
 
 from __future__ import annotations

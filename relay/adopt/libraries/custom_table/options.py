@@ -140,11 +140,6 @@ class TableOptions(LibraryOptions):
         return {} if isinstance(self.done, str) else self.done
 
     @property
-    def allows_delay(self) -> bool:
-        """True if `head_start_by` permits a trigger to delay new jobs."""
-        return self.head_start_by in ("auto", "delay")
-
-    @property
     def own_message_id(self) -> Source | None:
         """The column or expression with each job's own message id; None if the id is derived from the job."""
         return own_id_of(self.message_id)

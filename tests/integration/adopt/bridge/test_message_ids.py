@@ -273,7 +273,7 @@ def test_a_table_does_not_inherit_the_ids_of_its_namesake_in_another_schema(team
 
 @pytest.mark.parametrize("is_forgotten", [False, True])
 def test_a_table_that_was_read_without_a_record_of_its_ids_gets_no_row_hash(team, sidekiq, config, is_forgotten):
-    """Relays of earlier releases leave no such record."""
+    """A bridge from before schema 50 has no such record."""
     team.sql(JOBS + ADD_JOBS)
     team.file.write_text(config)
     team.relay("apply", "--setup")

@@ -284,13 +284,16 @@ def test_an_update_ends_although_the_new_relay_does_not_read_a_table(team, confi
         (None, "1min", 200),
     ],
 )
-def test_the_report_of_an_earlier_release_shows_whether_it_reads_the_table(team, config, waits, age, status):
+def test_the_report_of_another_relay_shows_whether_it_reads_the_table(team, config, waits, age, status):
     # A report from the future stays live, however slowly the relay starts.
     deploy(team, config + ROUTE)
     team.conn.execute(
         "insert into relay.relays (worker, host, sinks, adoptions, seen_at)"
         " values ('old', 'old', '{}', %s, now() - %s::interval)",
-        [json.dumps({"jobs": {"table": "public.jobs", "waits": waits}}), age],
+        [
+            json.dumps({"jobs": {"table": "public.jobs", "waits": waits, "has_failed": "expected" in (waits or "")}}),
+            age,
+        ],
     )
     with pod(team, config + ROUTE) as new:
         new.wait_for(status)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import psycopg
@@ -163,26 +162,6 @@ def test_rights_and_a_producer_never_fails(half: Half) -> None:
     half.age("-1 day")
     assert half.reserved() == 0, "no relay can delay jobs for longer than the trigger says"
     assert half.reserved("drop schema relay cascade") == 0
-
-
-def test_the_trigger_of_an_earlier_release_is_kept(half: Half) -> None:
-    """The file is what the release of schema 21 installed. Its comments differ from today's."""
-    half.sql(Path(__file__).with_name("released_trigger.sql").read_text())
-    function = "select oid, prosrc from pg_proc where proname = 'relay_head_start_jobs'"
-    released = half.sql(function)
-    assert half.turn_on() == []
-    assert half.sql(function) == released
-    half.renew()
-    delayed = half.reserved()
-    assert 70 < delayed < 130
-    half.sql("delete from jobs where run_at <= now()")
-    mover = half.mover()
-    while half.cutover.native():
-        mover.round()
-    assert half.cutover.outbox.count("run_at is null") == delayed
-    head_start.turn_on(half.database, half.adoption.model_copy(update={"kinds": ("Other",)}), print)
-    assert half.sql(function) != released, "another configuration replaces it"
-    assert half.reserved() == 0
 
 
 def test_a_table_that_allows_none_is_told(half: Half) -> None:

@@ -6,7 +6,6 @@ import psycopg
 import pytest
 
 from relay.adopt.cutover import faults
-from relay.adopt.cutover.share import give_head_start
 from tests.harness.facts import Facts
 from tests.harness.sql_path import row_id
 from tests.integration.adopt.own_table.conftest import drain
@@ -309,28 +308,27 @@ def upgraded(shop, keys):
     return shop.mover()
 
 
-def test_the_reservation_of_an_earlier_release_goes_on_until_set(shop):
-    mover = upgraded(shop, "")
+def test_a_reservation_that_the_configuration_does_not_choose_ends_and_its_jobs_move(shop):
+    mover = upgraded(shop, 'head_start_by = "reservation"')
     shop.app.execute(ADD)
     assert shop.value(RESERVED) == 20
-    assert faults.of_table(mover.database, mover.adoption, 100) == []
+    shop.describe(UNCHOSEN)
+    mover = shop.mover()
+    assert [fault.code for fault in faults.of_table(mover.database, mover.adoption, 100)] == ["cutover_trigger_unfit"]
     drain(mover)
-    said = []
-    give_head_start(mover.database, mover.adoption, said.append)  # As a ramp does.
-    shop.app.execute(ADD)
-    assert (len(shop.messages()), shop.value(RESERVED), said) == (20, 20, [Facts("only append ... cutover set")])
-    die(shop, mover)
+    assert (len(shop.messages()), shop.value(RESERVED)) == (20, 0)
     assert shop.relay.run("cutover", "set", "jobs", "100").stderr == Facts("earlier trigger ... owner")
-    assert shop.value(RESERVED) == 20
     assert shop.owner.run("cutover", "set", "jobs", "100").stderr == Facts('0 % ... "condition" ... "reservation"')
     shop.app.execute(ADD)
-    assert (shop.value(WAITING), shop.value(RESERVED)) == (40, 0)
+    assert (shop.value(WAITING), shop.value(RESERVED)) == (20, 0)
 
 
 def test_set_turns_an_earlier_reservation_into_a_delay_if_it_can(shop):
     mover = upgraded(shop, 'run_at = { sql = "coalesce(at, now())" }')
     shop.app.execute(ADD)
     assert shop.value(RESERVED) == 20
+    (fault,) = faults.of_table(mover.database, mover.adoption, 100)
+    assert (fault.cause, fault.command) == (Facts("reserves ... head_start_by"), "relay cutover set jobs 100")
     shop.owner("cutover", "set", "jobs", "100")
     shop.app.execute(ADD)
     assert (shop.value("select count(*) from jobs where at > now()"), shop.value(RESERVED)) == (20, 0)

@@ -229,16 +229,6 @@ def test_no_row_is_routed_to_a_sink_that_another_relay_sends_elsewhere(outbox):
         run_until(mover, 3)
 
 
-def test_rows_move_if_the_role_may_not_record_the_style_of_their_ids(outbox, start):
-    outbox.sql("revoke all on relay.message_id_styles from relay_worker")
-    outbox.sql(ADD, 3)
-    with restricted_role(outbox.url, "events", ["sent_at"]) as url:
-        mover = start(url)
-        drain(mover)
-        mover.database.close()
-    assert (mover.paths, outbox.sql("table relay.message_id_styles")) == ({"sql": 3}, [])
-
-
 def test_only_a_database_in_utf8_allows_the_path(postgres, outbox):
     outbox.sql("create database ascii_events encoding 'SQL_ASCII' locale 'C' template template0")
     try:
