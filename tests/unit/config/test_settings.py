@@ -83,9 +83,9 @@ def test_every_key(tmp_path: Path) -> None:
     assert (sink.workers, sink.batch_messages, sink.batch_bytes, sink.max_attempts) == (4, 10, 256 * 1024, 3)
     assert (sink.lease, sink.send_timeout, sink.backoff.base, sink.backoff.max) == (3600.0, 60.0, 0.25, 7 * 86_400.0)
     assert sink.client == {"bootstrap.servers": "kafka:9092", "nested": {"retries": 0}}
-    assert [(route.kind, route.share, route.shadow) for route in result.routes] == [
-        ("order.*", (0, 100), False),
-        ("Send*", (0, 50), False),
+    assert [(route.kind, route.share) for route in result.routes] == [
+        ("order.*", (0, 100)),
+        ("Send*", (0, 50)),
     ]
 
 

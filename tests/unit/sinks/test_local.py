@@ -289,9 +289,10 @@ def test_configuration_problems(text: str, problem: str, tmp_path: Path) -> None
 def test_a_child_whose_relay_is_gone_ends_without_a_word(tmp_path: Path) -> None:
     """Its standard error is the relay's log. Whether it finds out by listening or by answering."""
     ours, theirs = socket.socketpair()
-    with ours, theirs:
-        argv = [sys.executable, "-P", "-m", "sinks.local.child", str(theirs.fileno())]
-        child = subprocess.Popen(argv, pass_fds=[theirs.fileno()], start_new_session=True, stderr=subprocess.PIPE)
+    with ours, theirs, (tmp_path / "stacks").open("wb") as stacks:
+        descriptors = [theirs.fileno(), stacks.fileno()]
+        argv = [sys.executable, "-P", "-m", "sinks.local.child", *map(str, descriptors)]
+        child = subprocess.Popen(argv, pass_fds=descriptors, start_new_session=True, stderr=subprocess.PIPE)
         theirs.close()
         ours.shutdown(socket.SHUT_RD)  # from now on nobody hears it, and it still hears us
         connection = Connection(os.dup(ours.fileno()))

@@ -285,15 +285,13 @@ def test_an_update_ends_although_the_new_relay_does_not_read_a_table(team, confi
     ],
 )
 def test_the_report_of_another_relay_shows_whether_it_reads_the_table(team, config, waits, age, status):
+    report = {"table": "public.jobs", "waits": waits, "has_failed": waits == "expected a table"}
     # A report from the future stays live, however slowly the relay starts.
     deploy(team, config + ROUTE)
     team.conn.execute(
         "insert into relay.relays (worker, host, sinks, adoptions, seen_at)"
         " values ('old', 'old', '{}', %s, now() - %s::interval)",
-        [
-            json.dumps({"jobs": {"table": "public.jobs", "waits": waits, "has_failed": "expected" in (waits or "")}}),
-            age,
-        ],
+        [json.dumps({"jobs": report}), age],
     )
     with pod(team, config + ROUTE) as new:
         new.wait_for(status)
