@@ -26,9 +26,8 @@ def test_a_reason_of_several_lines_breaks_no_table(relay: Command, relay_databas
     with psycopg.connect(relay_database_url, autocommit=True) as conn:
         conn.execute("update relay.sinks set paused_reason = e'a\\r\\nb \\x1b[31mred' where name = 'emails'")
         circuits = json.dumps({"orders": "no\nanswer \x1b[0m"})
-        conn.execute(
-            "insert into relay.relays (worker, circuits, schema_version) values (e'w\\n1', %s, 9999)", [circuits]
-        )
+        register = "insert into relay.relays (worker, circuits, sinks, schema_version) values (e'w\\n1', %s, %s, 9999)"
+        conn.execute(register, [circuits, json.dumps({"orders": {"waits": None}})])
         printed = relay("status")
         assert "a b \\x1b[31mred (" in printed
         assert "open: no answer \\x1b[0m\n" in printed

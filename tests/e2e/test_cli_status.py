@@ -33,7 +33,10 @@ QUIET = {
     "circuit_reason": None,
 }
 
-SEEN = "insert into relay.relays (worker, seen_at, circuits) values (%s, clock_timestamp() - %s::interval, %s)"
+SEEN = """
+insert into relay.relays (worker, seen_at, circuits, sinks)
+select %s, clock_timestamp() - %s::interval, %s, jsonb_object_agg(name, '{"waits": null}'::jsonb) from relay.sinks
+"""
 ALIVE = "-1 hour"
 """A relay that is seen so long ago outlives the commands of a test, however slow they are."""
 

@@ -108,13 +108,13 @@ def test_a_full_queue_of_notifications(small_queue: str) -> None:
 
 
 def test_a_notification_names_the_sinks_and_is_sent_only_for_those_that_a_relay_listens_for(conn, listener) -> None:
-    watches = {"quiet": {"watch": "listens"}, "busy": {"watch": "busy"}, "older": {}, "others": {"watch": "stands_by"}}
+    watches = {"quiet": {"watch": "listens"}, "busy": {"watch": "busy"}, "others": {"watch": "stands_by"}}
     listener.execute(IDLE)
     listener.execute("update relay.relays set sinks = %s", [Jsonb(watches)])
-    for sink in ("quiet", "busy", "quiet", "older", "others"):
+    for sink in ("quiet", "busy", "quiet", "others"):
         publish(conn, "k", 1, sink=sink)
     conn.commit()
-    assert heard(listener) == ["quiet", "older"]
+    assert heard(listener) == ["quiet"]
     publish(conn, "k", 1, sink="busy,quiet")
     conn.commit()
     assert "busy,quiet" in heard(listener)

@@ -82,6 +82,7 @@ def growing_objects(tables=GROWING):
     schema = "".join(file.read_text() for file in [folder() / "schema.sql", *folder().glob("functions/*.sql")])
     definition = r"^create (?:or replace )?(?:function|view) relay\.(\w+)(.*?)(?=^(?:create|comment) )"
     bodies = re.findall(definition, schema, re.S | re.M)
+    bodies.append(("accept_debezium", "relay.capture"))  # It gets the body of that function.
     found = set(tables)
     while more := {name for name, body in bodies if _objects_in(body) & found} - found:
         found |= more

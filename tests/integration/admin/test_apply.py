@@ -105,7 +105,7 @@ def test_a_dry_run_shows_the_difference_and_changes_nothing(relay: Command, conn
     ]
     changes = relay.json("apply", "--dry-run")["changes"]
     assert [change["change"] for change in changes] == ["+", "+", "-", "~"]
-    assert changes[3] == {"change": "~", "kind": "order.*", "sink": "orders", "share": [0, 50], "shadow": False}
+    assert changes[3] == {"change": "~", "kind": "order.*", "sink": "orders", "share": [0, 50]}
     assert footprint(conn) == before
 
     relay("apply", "--yes")

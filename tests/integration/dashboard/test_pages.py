@@ -58,7 +58,7 @@ def test_every_page_says_what_is_there(stage: Stage) -> None:
             "/messages?sink=orders": ["due 5", "behind a key 2", "order.created o-1 due"],
             "/messages?sink=orders&state=keys&key=blocked": ["order.paid blocked keys"],
             "/messages?state=later": ["SendReminder later 0", "in 24 h"],
-            "/running": ["emails SendReport running 5 min 1 web-1:7:ab", "version 0.1.0, which neither reports"],
+            "/running": ["emails SendReport running 5 min 1 web-1:7:ab"],
             "/dead": ["3 emails SendReceipt mailbox … is full", "mailbox 1003 is full"],
             "/messages?sink=unrouted": ["No such message waits"],
             "/dead?sink=orders": ["No such message is dead"],

@@ -180,7 +180,7 @@ def test_every_new_copy_needs_consent(shared):
     def routes(sink_name):
         patterns = ["".join(generator.choices("ab*?", k=generator.randint(1, 3))) for _ in range(2)]
         shares = [(0, 100), (0, 100), (0, 50), (50, 100)]
-        return [RouteRow(pattern, sink_name, *generator.choice(shares), False) for pattern in patterns]
+        return [RouteRow(pattern, sink_name, *generator.choice(shares)) for pattern in patterns]
 
     def shared_kinds(own, others):
         pairs = [(a.kind, b.kind) for a in own for b in others if set(range(a.lo, a.hi)) & set(range(b.lo, b.hi))]

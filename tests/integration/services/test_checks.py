@@ -146,13 +146,6 @@ def test_an_older_file_also_has_the_time_of_a_rollout_after_a_hand_over(shared):
     assert oldest.problems() == ""
 
 
-def test_a_role_that_may_not_read_the_audit_log_is_told_of_its_missing_sink(shared):
-    shop = shared.team().write(sink("jobs")).deploy()
-    shared.team().write(sink("invoices")).deploy()
-    shared.sql(ROLLOUT_IS_OVER + "; alter table relay.audit rename to hidden")
-    assert shop.problems() == Facts("sink jobs is missing ... service =")
-
-
 def test_a_check_of_all_services_finds_one_without_a_relay(shared, teams):
     shop, billing = teams
     billing.write(sink("invoices", "invoice.*")).deploy()

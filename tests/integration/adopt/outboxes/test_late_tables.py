@@ -104,7 +104,7 @@ def test_a_stale_count_is_marked_until_any_relay_has_a_newer_one(stage):
         insert = "insert into relay.relays (worker, adoptions, seen_at) values (%s, %s, now() + interval '1 hour')"
         stage.sql(insert, worker, json.dumps(report))
 
-    register("slow", backlog=10_000, oldest_seconds=700, count_age_seconds=321)
+    register("slow", backlog=10_000, is_capped=True, oldest_seconds=700, count_age_seconds=321)
     stage.sql("insert into relay.outbox (sink, kind, payload) select 'orders', 'a', '1' from generate_series(1, 7)")
     with closing(Database(stage.url)) as database, stage.serve() as served:
         backlog = StatsCollector(database, "slow", diagnose=diagnose).collect().total.backlog
