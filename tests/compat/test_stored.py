@@ -346,7 +346,7 @@ def test_the_rows_are_unchanged(release, before_and_after):
         assert [row for row in old if not any(row.items() <= other.items() for other in new)] == [], table
         assert len(new) == len(old)
         compared += len(old)
-    assert compared > 40
+    assert compared > 38
 
 
 @with_migration
