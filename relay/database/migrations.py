@@ -240,7 +240,8 @@ def _refusals(files: Sequence[Migration]) -> dict[str, str]:
 
 
 def _upgrade(files: Sequence[Migration]) -> dict[str, str]:
-    before_functions, after_functions = {}, {}
+    before_functions = {}
+    after_functions = {}
     for file in files:
         before, _, after = CONCURRENT.sub("", file.text).partition(FUNCTIONS_LINE)
         before_functions[f"upgrade_{file}"] = before
