@@ -40,9 +40,9 @@ BLOCKING_WARNING: Final = (
     "With a large backlog, use `relay migrate`: see `relay docs upgrading`."
 )
 FIRST_PARTS: Final = ("refuse_old_tokens", "end_autovacuum", "lock_tables")
-"""The first parts of an upgrade. They may take seconds, but block writers for at most `OUTBOX_WAIT_S` of that time."""
+"""The first parts of an upgrade. They may take seconds, but block writers only briefly: see `OUTBOX_WAIT_S`."""
 OUTBOX_WAIT_S: Final = 0.2
-"""The `lock_timeout` with which `database/migrate/lock_tables` waits for the outbox, in seconds."""
+"""The `lock_timeout` with which `database/migrate/lock_tables` waits for the outbox in each round, in seconds."""
 
 CONCURRENT: Final = re.compile(
     r"""^(?: create\s+(?:unique\s+)?index\s+concurrently\s+if\s+not\s+exists\s+(?P<create>\w+)\s[^;]+
@@ -106,9 +106,14 @@ def _files() -> list[tuple[int, Path]]:
     return [(int(file.name.partition("_")[0]), file) for file in sorted((folder() / "upgrades").glob("[0-9]*_*.sql"))]
 
 
+@cache
+def _read(version: int, file: Path) -> Migration:
+    return Migration(version, file.stem.partition("_")[2], read_sql(file))
+
+
 def migrations() -> list[Migration]:
     """Return all migrations of this release, in order."""
-    return [Migration(version, file.stem.partition("_")[2], read_sql(file)) for version, file in _files()]
+    return [_read(version, file) for version, file in _files()]
 
 
 def newest_version() -> int:
@@ -142,7 +147,7 @@ def installed_version(query: Query, *, only_reads: bool = False) -> int:
 def missing(query: Query, *, only_reads: bool = False) -> list[Migration]:
     """Return the migrations that a database lacks. Arguments and errors are those of `installed_version`."""
     version = installed_version(query, only_reads=only_reads)
-    return [migration for migration in migrations() if migration.version > version]
+    return [_read(number, file) for number, file in _files() if number > version]
 
 
 def is_new(files: Sequence[Migration]) -> bool:
