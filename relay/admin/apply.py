@@ -183,8 +183,6 @@ def add_missing(database: Database, settings: Settings, sinks: Collection[str], 
 
     Existing rows are never changed or removed. Routes are added only for a service without sinks, because an outdated
     route next to the current routes would duplicate messages. Nothing is added that needs a `Consent`.
-
-    Raises:
     """
 
     def additions(query: Callable[[LiteralString], Iterable[tuple[Any, ...]]]) -> Difference:

@@ -20,7 +20,7 @@ from relay.errors import ActionRequired
 
 def prepare(database: Database, on_notice: NoticeCallback) -> None:
     """Build the index while writers go on, and make it the outbox's primary key. A second call changes nothing."""
-    # An early release may have prepared the database with the index alone.
+    # A database may have the index without the primary key, so each is checked separately.
     if not database.query(statement("admin/replication/is_prepared"))[0][0]:
         _build_index(database, on_notice)
     if not database.query(statement("admin/replication/has_primary_key"))[0][0]:
