@@ -42,7 +42,7 @@ BLOCKING_WARNING: Final = (
 FIRST_PARTS: Final = ("refuse_old_tokens", "end_autovacuum", "lock_tables")
 """The first parts of an upgrade. They may take seconds, but block writers only briefly: see `OUTBOX_WAIT_S`."""
 OUTBOX_WAIT_S: Final = 0.2
-"""The `lock_timeout` with which `database/migrate/lock_tables` waits for the outbox in each round, in seconds."""
+"""The time for which `database/migrate/lock_tables` may block writers before it gives up, in seconds."""
 
 CONCURRENT: Final = re.compile(
     r"""^(?: create\s+(?:unique\s+)?index\s+concurrently\s+if\s+not\s+exists\s+(?P<create>\w+)\s[^;]+

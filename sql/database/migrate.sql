@@ -261,7 +261,8 @@ declare
     select string_agg(c.oid::regclass::text, ', ') from pg_class c
      where c.relnamespace = 'relay'::regnamespace
        and c.relname in ('claims', 'stuck_keys', 'dead', 'sinks', 'routes', 'schedules', 'relays'));
-  v_has_outbox boolean;
+  v_left_ms integer := 1000 * {outbox_wait_s};
+  v_round_began timestamptz;
 begin
   perform set_config('lock_timeout', '5s', true);
   -- The oldest schema lacks the column `adoptions`.
@@ -281,19 +282,19 @@ begin
     perform pg_sleep(0.02);
   end loop;
   -- A relay's statement may hold one of the other tables while it waits for the outbox. Leaving the inner block by an exception releases the
-  -- outbox, so that this statement and the writers can pass.
-  for v_rounds_left in reverse 9..0 loop
-    v_has_outbox := false;
+  -- outbox, so that this statement and the writers can pass. All rounds share the time for which writers may wait.
+  loop
+    v_round_began := clock_timestamp();
     begin
-      perform set_config('lock_timeout', '{outbox_wait_s}s', true);
+      perform set_config('lock_timeout', v_left_ms::text, true);
       lock table relay.outbox in access exclusive mode;
-      v_has_outbox := true;
       perform set_config('lock_timeout', '20ms', true);
       execute format('lock table %s in access exclusive mode', v_others);
       exit;
     exception
       when lock_not_available then
-        if not v_has_outbox or v_rounds_left = 0 then
+        v_left_ms := v_left_ms - ceil(1000 * extract(epoch from clock_timestamp() - v_round_began));
+        if v_left_ms <= 0 then
           raise;
         end if;
     end;

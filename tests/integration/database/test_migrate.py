@@ -20,7 +20,7 @@ from relay.basics.statements import folder
 from relay.config.load import load
 from relay.database import schema
 from relay.database.connection import Database
-from relay.database.migrations import Migration, migrations, script
+from relay.database.migrations import OUTBOX_WAIT_S, Migration, migrations, script
 from relay.errors import RelayError, SchemaMismatch
 from relay.process.worker import new_queue
 from tests.harness.command import SINKS, Command
@@ -349,6 +349,26 @@ def test_an_upgrade_lets_a_statement_pass_that_holds_another_table_and_waits_for
             poll.execute("select from relay.outbox")
         result.result()
         assert version(poll) == second_file.version
+
+
+def test_an_upgrade_that_cannot_lock_another_table_stalls_writers_for_one_timeout(relay_database_url, second_file):
+    """Each of the writer's transactions costs the upgrade more than half of that timeout."""
+    url = relay_database_url
+    with session(url) as upgrade, session(url) as reader, session(url) as writer, ThreadPoolExecutor(1) as pool:
+        is_blocked = "select pg_backend_pid() = any(pg_blocking_pids(%s))"
+        pid = upgrade.info.backend_pid
+        stalls = 0
+        with reader.transaction():
+            reader.execute("select from relay.sinks")
+            result = pool.submit(upgrade.execute, script([second_file]).encode())
+            while not result.done():
+                with writer.transaction():
+                    writer.execute("lock table relay.outbox in row exclusive mode")
+                    wait_until(lambda: result.done() or writer.execute(is_blocked, [pid]).fetchone()[0])
+                    stalls += not result.done()
+                    writer.execute("select pg_sleep(%s)", [0.6 * OUTBOX_WAIT_S])
+        assert isinstance(result.exception(), psycopg.errors.LockNotAvailable)
+        assert stalls <= 2
 
 
 def test_a_lock_that_is_never_free_ends_in_one_error_that_names_its_holder(
