@@ -111,6 +111,8 @@ def run(
         Relays(url, launches(folder / "relay.toml", database.url(bridge_url or url)), chance) as relays,
         Writers(url, rate, chance.random(), profile, bridge.TABLE if bridge_url else "relay.outbox") as writers,
     ):
+        if bridge_url:
+            bridge.wait_for_both_paths(url)
         for number in range(kills):
             disturb(relays, database, sinks, chance)
             relays.kill(patience_s=CLAIM_TIME_LIMIT_S)

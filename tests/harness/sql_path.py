@@ -18,10 +18,13 @@ def row_id(times, *contents):
     return {"sql": with_mark(RowHash(times, contents).sql)}
 
 
+def mixed_ids(every):
+    """A `message_id` with which one of so many rows is unusual, and takes its whole batch to the Python path."""
+    return {"sql": with_mark(f"case when mod(id, {every}) <> 0 then {RowHash([], ['id', 'kind', 'payload']).sql} end")}
+
+
 ROW_HASH = RowHash(["created_at"], ["id", "kind", "payload"]).sql
 ROW_ID = {"sql": with_mark(ROW_HASH)}
-MIXED_IDS = {"sql": with_mark(f"case when mod(id, 100) <> 0 then {RowHash([], ['id', 'kind', 'payload']).sql} end")}
-"""A `message_id` with which every hundredth row is unusual."""
 IS_SQL_PATH = {"sql": f"starts_with(current_query(), {quoted(statement('adopt/polling/sql_transfer/move')[:24])})"}
 """A value for `done` that records in the row whether the statement of the SQL path has finished it."""
 

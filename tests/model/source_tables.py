@@ -9,7 +9,7 @@ import json
 import psycopg
 
 from tests.crash.brokers import section
-from tests.harness.sql_path import IS_SQL_PATH, MIXED_IDS
+from tests.harness.sql_path import IS_SQL_PATH, mixed_ids
 
 PART = "source tables"
 SHARE = 0.4
@@ -31,7 +31,7 @@ grant select, update (sent_at, in_sql) on public.model_in_sql to relay_worker;
 _KEYS = {
     "library": "table", "native_workers": "none", "kind": "kind", "key": "key", "ahead": 200, "empty": ["sent_at"],
 }  # fmt: skip
-_SQL_PATH = {"message_id": MIXED_IDS, "done": {"sent_at": "now()", "in_sql": IS_SQL_PATH}}
+_SQL_PATH = {"message_id": mixed_ids(every=100), "done": {"sent_at": "now()", "in_sql": IS_SQL_PATH}}
 ADOPTION = (
     section("adopted", **_KEYS, table="model_adopted", done={"sent_at": "now()"})
     + section("in_sql", **_KEYS, table="model_in_sql", **_SQL_PATH)
