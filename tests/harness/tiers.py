@@ -51,6 +51,8 @@ CORE = (
     *_files("integration/process", "delivery lease_margin"),
     *_files("integration/write", "routing"),
     "integration/database/test_versions.py::test_each_function_has_one_copy",
+    "integration/database/test_versions.py::test_an_upgrade_waits_until_the_old_relays_have_stopped",
+    "integration/database/test_versions.py::test_a_script_refuses_another_version",
     *_files("security", "inventory"),
     *(f"{file}::{name}" for file, name in planted.TESTS.values()),
 )
