@@ -23,7 +23,9 @@ from relay.basics.statements import folder, read_sql, statement
 from relay.errors import ActionRequired, SchemaMismatch
 
 OLDEST_SCHEMA: Final = 50
-"""The oldest schema whose relays may run on this release's schema. The database records it in `relay.migrations`."""
+"""The oldest schema whose relays may run on this release's schema. The database records it in `relay.migrations`.
+An upgrade that raises it must update that row, because an insert would stop a logical subscriber.
+"""
 OLDEST_RELEASE: Final = "1.24"
 """The first release with that schema."""
 INTERMEDIATE_RELEASE: Final = "1.25.2"

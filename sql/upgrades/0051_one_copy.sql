@@ -30,7 +30,11 @@ comment on function relay.keyless_tables is
   'The hashed names of the tables whose capture trigger was created without a key column before schema 22.';
 
 -- Relays of schema 50 infer the earlier versions from their objects, but only those below the lowest row.
-delete from relay.migrations;
+--
+-- A logical subscriber is upgraded first, so a replicated insert would violate its primary key and stop the subscription. It skips a
+-- replicated update or delete of a row that it lacks.
+delete from relay.migrations where version < (select max(version) from relay.migrations);
+update relay.migrations set version = 50, name = 'message_id_styles', applied_at = clock_timestamp();
 comment on table relay.migrations is
   'One row with the oldest schema whose relays may run. relay.schema_version() returns the version of the schema.';
 comment on column relay.migrations.version is 'A release refuses the database if its own schema version is lower.';

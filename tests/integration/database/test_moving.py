@@ -12,15 +12,18 @@ import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import pytest
 from psycopg.conninfo import make_conninfo
 
+from relay.database.migrations import OLDEST_SCHEMA
 from tests.harness.command import Command
 from tests.harness.cutover import Cutover
 from tests.harness.database_moves import clusters, execute, run
 from tests.harness.facts import Facts
+from tests.harness.old_schemas import LAST, old_schema
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
-from tests.servers.base import wait_until
+from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import find_programs, migrate, new_database
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "backup-restore.md").read_text(encoding="utf-8")
@@ -59,6 +62,27 @@ def check(outbox: Outbox) -> None:
     found = outbox.run_relay("status", "--check", "--max-dead", "9").stderr
     assert "compiled" not in found
     assert "ids below" not in found
+
+
+@pytest.mark.parametrize("changes", ["insert, update, delete", "insert"])
+def test_a_subscriber_that_is_upgraded_first_keeps_replicating(changes):
+    with clusters() as (publisher, subscriber):
+        for cluster in (publisher, subscriber):
+            with autocommit(cluster.url()) as conn:
+                conn.execute(old_schema(LAST))
+                conn.execute("create table orders (id integer primary key)")
+        execute(subscriber.url(), "truncate relay.migrations")
+        execute(
+            publisher.url(), f"create publication p for table orders, relay.migrations with (publish = '{changes}')"
+        )
+        execute(subscriber.url(), f"create subscription s connection '{make_conninfo(publisher.url())}' publication p")
+        with autocommit(subscriber.url()) as conn:
+            wait_until(lambda: not conn.execute("select from pg_subscription_rel where srsubstate <> 'r'").rowcount)
+            migrate(subscriber.url())
+            migrate(publisher.url())
+            execute(publisher.url(), "insert into orders values (1)")
+            wait_until(lambda: conn.execute("select from orders").rowcount, what="the order on the subscriber")
+            assert conn.execute("select version from relay.migrations").fetchall() == [(OLDEST_SCHEMA,)]
 
 
 def test_logical_replication_from_16_to_an_unedited_copy_on_18(tmp_path: Path) -> None:
