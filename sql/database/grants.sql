@@ -23,7 +23,7 @@ begin
   grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks, relay.keyless_tables,
                             relay.schema_version
      to public;
-  -- Only a database that was upgraded from schema 2 has these functions: see upgrades/0016_waiting.sql.
+  -- Only an upgrade from schema 2 leaves these functions: see upgrades/0016_waiting.sql.
   for v_function in
     select p.oid from pg_catalog.pg_proc p where p.pronamespace = 'relay'::regnamespace and p.proname in ('publish_v1', 'enqueue_v1')
   loop

@@ -220,14 +220,15 @@ $old_relays$
 -- With Kafka's exactly_once, relays of schema 2 recorded their claims in another log, which no current relay reads. A message with such a
 -- token could therefore be sent twice. The token is a UUID of version 8 that ends with its creation time, in milliseconds.
 --
--- This reads the whole outbox, so it runs before the locks, and only in a database that has had schema 2.
+-- A later token can end like that too, but then its byte 9 is zero: see sinks/kafka/commit_record.py. That byte is random in an old token.
+-- So it decides only if the database shows no sign of schema 2, which an upgrade by the release with schema 20 did not leave.
+--
+-- This reads the whole outbox, so it runs before the locks.
 do $old_tokens$
 declare
+  v_has_had_schema_2 constant boolean := to_regclass('relay.own_changes') is null or to_regproc('relay.publish_v1') is not null;
   v_sinks text;
 begin
-  if to_regclass('relay.own_changes') is not null and to_regproc('relay.publish_v1') is null then
-    return;
-  end if;
   select string_agg(distinct stored.sink, ', ') into v_sinks
     from (select c.sink, c.token from relay.claims c
            union all
@@ -235,6 +236,7 @@ begin
            union all
           select d.sink, unnest(d.prior_tokens) from relay.dead d) stored
    where substr(stored.token::text, 15, 1) = '8'
+     and (v_has_had_schema_2 or get_byte(uuid_send(stored.token), 9) <> 0)
      and ('x' || right(stored.token::text, 12))::bit(48)::bigint / 1000
          between extract(epoch from timestamptz '2026-01-01 00:00+00') and extract(epoch from now() + interval '1 day');
   if v_sinks is not null then

@@ -135,6 +135,16 @@ def test_a_kafka_token_of_schema_2_stops_a_later_upgrade_too(database_url, table
         assert schema.migrate(database) == migrations()[LAST:]
 
 
+def test_without_a_sign_of_schema_2_its_token_is_told_from_a_later_one_that_ends_alike(database_url):
+    claim = "insert into relay.claims (sink, token, worker, claimed_at, locked_until, ids) values"
+    tokens = {"old": TOKEN_OF_SCHEMA_2.replace("-8000-01", "-805a-01"), "current": TOKEN_OF_SCHEMA_2}
+    with autocommit(database_url) as conn, closing(Database(database_url)) as database:
+        conn.execute(old_schema(LAST))
+        conn.cursor().executemany(f"{claim} (%s, %s, 'w', now(), now(), '{{1}}')", tokens.items())
+        with pytest.raises(ActionRequired, match=r"changed: old\. "):
+            schema.migrate(database)
+
+
 def test_each_function_has_one_copy(relay_database_url):
     text = "".join(file.read_text() for file in folder().rglob("*.sql"))
     written = Counter(re.findall(r"create (?:or replace )?function relay\.(\w+)", text))
