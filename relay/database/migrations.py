@@ -237,13 +237,16 @@ def _creation(version: int) -> dict[str, str]:
 
 
 def _refusals(files: Sequence[Migration]) -> dict[str, str]:
-    refuse_old_relays = statement("database/migrate/refuse_old_relays").format(
-        schema=OLDEST_SCHEMA, release=OLDEST_RELEASE, last_release=INTERMEDIATE_RELEASE
-    )
-    parts: dict[str, str] = {"refuse_old_relays": refuse_old_relays}
+    parts = {"refuse_old_relays": _refusal_of_old_relays()}
     if files[0].version <= DROPS_OLD_CLAIM_LOG:
         parts["refuse_old_tokens"] = statement("database/migrate/refuse_old_tokens")
     return parts
+
+
+def _refusal_of_old_relays() -> str:
+    return statement("database/migrate/refuse_old_relays").format(
+        schema=OLDEST_SCHEMA, release=OLDEST_RELEASE, last_release=INTERMEDIATE_RELEASE
+    )
 
 
 def _upgrade(files: Sequence[Migration]) -> dict[str, str]:
@@ -257,6 +260,8 @@ def _upgrade(files: Sequence[Migration]) -> dict[str, str]:
     return {
         "end_autovacuum": statement("database/migrate/end_autovacuum"),
         "lock_tables": statement("database/migrate/lock_tables").format(outbox_wait_s=OUTBOX_WAIT_S),
+        # An old relay may have started during the wait for the locks.
+        "refuse_late_relays": _refusal_of_old_relays(),
         "earlier_owners": repair_owners(),
         "become_owner": statement("database/migrate/become_owner"),
         **before_functions,

@@ -3,6 +3,7 @@
 import json
 import re
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import psycopg
@@ -17,7 +18,7 @@ from relay.errors import ActionRequired
 from tests.harness.command import SINKS, Command
 from tests.harness.facts import Facts
 from tests.harness.old_schemas import LAST, old_schema
-from tests.servers.base import autocommit
+from tests.servers.base import autocommit, wait_until
 
 NEWEST = migrations()[-1].version
 TRUNCATE_ALL = """
@@ -110,6 +111,20 @@ def test_an_upgrade_waits_until_the_old_relays_have_stopped(database_url, how):
         conn.execute("delete from relay.relays where host like 'web-%'")
         upgrade()
         assert version_of(conn) == NEWEST
+
+
+def test_an_old_relay_that_starts_while_the_upgrade_waits_for_a_lock_is_noticed(database_url):
+    with autocommit(database_url) as conn, closing(Database(database_url)) as database, ThreadPoolExecutor(1) as pool:
+        conn.execute(old_schema(LAST))
+        with conn.transaction():
+            conn.execute("lock relay.claims in row exclusive mode")
+            upgrade = pool.submit(schema.migrate, database)
+            is_awaited = "select from pg_locks where pg_backend_pid() = any(pg_blocking_pids(pid))"
+            wait_until(lambda: conn.execute(is_awaited).rowcount)
+            conn.execute(RELAY, ["a", "web-1", "1.23.3", OLDEST_SCHEMA - 1, "-1 h"])
+        with pytest.raises(ActionRequired, match="web-1"):
+            upgrade.result()
+        assert version_of(conn) == LAST
 
 
 @pytest.mark.parametrize("table", ["claims", "outbox", "dead"])
