@@ -59,8 +59,9 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
     applied = record.read_text().split() if record.exists() else []
     new_names = [name for name, digest in _digests(file).items() if digest not in applied]
     if not file.exists() or (has_consent and new_names):
+        check_volume(options, has_consent=has_consent)
         with reporting_changes(options):
-            _init(partial(init, options), file, has_consent=has_consent)
+            _init(partial(init, options), has_consent=has_consent)
         record_variables(options)
         return True
     advice = f"Set {PREFIX}SETUP=true to apply them. To preview them, give the container the command: init --dry-run"
@@ -109,11 +110,20 @@ def _digests(file: Path) -> dict[str, str]:
     return {name: hashlib.sha256(name.encode() + value).hexdigest() for name, value in values.items()}
 
 
-def _init(init: Callable[..., None], file: Path, *, has_consent: bool) -> None:
-    # The draft depends on the rows that the table has now, so the next container must not draft it again.
+def check_volume(options: Globals, *, has_consent: bool) -> None:
+    """Refuse to write a configuration file that would end with this container.
+
+    The draft depends on the rows that the table has now, so the next container must not draft it again.
+    """
+    from relay.config.sources import config_file
+
+    file = config_file(options.config, os.environ).absolute()
     is_kept = file.exists() or any(map(os.path.ismount, file.resolve().parents[:-1]))
     if not is_kept and (has_consent or sys.stdin.isatty()):
         raise UsageError(f"{file} would be lost with this container. Keep it in a volume: -v bridge:{file.parent}")
+
+
+def _init(init: Callable[..., None], *, has_consent: bool) -> None:
     while True:
         try:
             return init(**init_options(), yes=has_consent, installs=False)

@@ -48,6 +48,15 @@ def test_apply_refuses_a_configuration_that_lacks_the_containers_bridge(team, co
     assert team.sql("select name from relay.sinks") == [("jobs",)]
 
 
+@pytest.mark.parametrize("command", ["run --drain", "init --yes"])
+def test_no_bridge_is_installed_whose_file_would_end_with_the_container(new_team, redis_url, command):
+    new_team.sql(JOBS + ADD_JOBS)
+    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
+    result = new_team.relay.run(*command.split(), RELAY_CONFIG="/not-mounted/relay.toml", **variables)
+    assert (result.returncode, result.stderr) == (2, Facts("/not-mounted/relay.toml ... volume"))
+    assert new_team.sql("select to_regnamespace('relay')") == [(None,)]
+
+
 def test_a_script_can_give_its_consent_only_to_the_relay(new_team, volume, redis_url, redis_client):
     new_team.sql(JOBS + ADD_JOBS)
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "RELAY_DATABASE_URL": new_team.url}
