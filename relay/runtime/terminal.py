@@ -121,7 +121,9 @@ def stopwatch(label: str) -> Iterator[None]:
             # Other threads are using both streams, and standard output may be a pipe.
             redirect_stdout=False,
             redirect_stderr=False,
-        ):
+        ) as live:
+            # A signal that ends the process would leave the cursor hidden.
+            live.console.show_cursor()
             ended.wait()
 
     # Show no stopwatch while a progress bar or a live table is on the screen. Both replace `sys.stderr`.

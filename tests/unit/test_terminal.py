@@ -42,5 +42,5 @@ def test_a_stopwatch_shows_its_label_as_text_and_leaves_the_piped_output_alone()
         subprocess.Popen([sys.executable, "-c", STOPWATCH], env=environment, **streams) as process,
     ):
         wait_until(lambda: has_shown(b"[bold]slow: "))
+        wait_until(lambda: has_shown(b"\x1b[?25h"), what="the cursor")
         assert process.communicate(b"\n")[0] == b"result\n"
-        wait_until(lambda: has_shown(b"\x1b[?25h"), what="the cursor's return")
