@@ -88,9 +88,10 @@ def find_text(reference: str) -> str:
     anchor = anchor or shortcut_anchor
     pages = read_pages()
     named_pages = _matching_pages(name, pages)
-    if name and not named_pages and not anchor:
+    is_one_word = bool(name) != bool(anchor)
+    if is_one_word and not named_pages:
         # The code of a finding and the name of an alert are headings, on whichever page.
-        matches = {page: text for page in pages if (text := _section_text(pages[page], name))}
+        matches = {page: text for page in pages if (text := _section_text(pages[page], name or anchor))}
     else:
         matches = {page: text for page in named_pages if (text := _section_text(pages[page], anchor))}
     if not matches and len(named_pages) == 1:

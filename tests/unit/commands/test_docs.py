@@ -20,6 +20,7 @@ def test_every_page_is_listed_with_its_title(capsys):
         ("docs/sinks/kafka.md", "# Kafka sink"),
         ("../sinks/kafka.md#kafka-errors", "## Kafka errors"),
         ("kafka#kafka-errors", "## Kafka errors"),
+        ("#kafka-errors", "## Kafka errors"),
         ("ordering", "# Ordering by key"),
         ("redis_eviction", "## redis_eviction"),
         ("RelayStuck", "## RelayStuck"),
