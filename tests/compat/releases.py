@@ -36,13 +36,14 @@ COMMITS = {
     45: "8377b74",
     46: "59b81bc",
     47: "d1c7656",
+    48: "91bf1eb",
     49: "5872017",
     50: "1e2a517",
 }
 """The commit of each release, by its schema version."""
 _RELEASES = {"1.24.3": (50, "657ba02")} | {schema: (schema, commit) for schema, commit in COMMITS.items()}
 RELEASES = dict(sorted(_RELEASES.items(), key=lambda item: item[1][0]))
-"""The schema version and the commit of each release, oldest first. The last release of a schema goes by that number."""
+"""The schema version and the commit of each release, oldest first. One release of each schema goes by that number."""
 
 
 def _latest_before(schema):

@@ -115,6 +115,15 @@ def test_it_equals_a_new_one_and_the_objects_of_users_work(released, roles, rela
 
 
 @with_migration
+def test_an_ordinary_owner_keeps_the_messages_that_users_objects_wrote(release, released):
+    released.must(release, "apply")
+    released.sql("insert into events default values; select announce('[1]'), order_job('[2]')")
+    released.must(TREE, "migrate")
+    released.must(TREE, "run", "--drain")
+    assert [copy["data"] for copy in released.in_file("main")] == ["[0]", "[1]", "[2]"]
+
+
+@with_migration
 def test_a_migration_and_its_grants_are_one_transaction(released, database_url):
     """Else an application could meet a new column or function that it may not use yet."""
     before = catalog(database_url)
