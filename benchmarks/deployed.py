@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[1]
 
 
 def add_release_option(parser):
-    text = "the release to compare with, by its schema version or as in 1.19.1 (default: the last release)"
+    text = "the release to compare with, by its schema version or as in 1.24.3 (default: the last release)"
     parser.add_argument("--release", type=release_name, choices=RELEASES, default=PREVIOUS, help=text)
 
 

@@ -42,7 +42,7 @@ select %(sink)s, %(shard)s, 'SendReceipt', n::text, json_build_array(n, repeat('
   from generate_series(1, %(rows)s) n
 """
 PLAIN_TABLE = "create table plain (id uuid primary key default gen_random_uuid(), kind text, key text, payload json)"
-# The least that a routed insert can cost with the indexes that released relays need.
+# The least that a routed insert can cost with the outbox's indexes.
 BARE_OUTBOX = """
 create table bare_outbox (like relay.outbox including all);
 create function route_all() returns trigger language plpgsql
