@@ -1,7 +1,8 @@
 """Deliberate breaks of compatibility, each with the test that must detect it."""
 
 UPGRADE = "sql/upgrades/0051_one_copy.sql"
-IN_UPGRADE = "delete from relay.migrations;\n"
+IN_UPGRADE = "applied_at = clock_timestamp();\n"
+RECORD_OLDEST = "insert into relay.migrations (version, name) values ({version}, '{name}') on conflict do nothing"
 GRANTS = "        if pending_migrations or _owns_schema(query):\n"
 NAMES = "test_manual_names.py::test_each_lost_name_is_a_listed_exception"
 EQUALITY = "test_schema.py::test_it_equals_a_new_one_and_the_objects_of_users_work[command-schema50]"
@@ -59,7 +60,7 @@ BREAKS = {
     ),
     "an old relay that may start": (
         "test_rollout.py::test_old_relays_are_stopped_first_and_writers_go_on[schema47]",
-        ("sql/database/migrate.sql", "values ({version}, '{name}')", "values (1, '{name}')"),
+        ("sql/database/migrate.sql", RECORD_OLDEST, "update relay.migrations set version = 1"),
     ),
 }  # fmt: skip
 """The test that must fail, and the patch: a file, a text that it has once, and what replaces that."""

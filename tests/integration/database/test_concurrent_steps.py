@@ -92,7 +92,9 @@ def conn(database_url):
 @pytest.mark.parametrize("rows", [5_000, pytest.param(1_000_000, marks=pytest.mark.long)])
 def test_no_new_migration_scans_a_table_under_its_locks(conn, database_url, rows):
     fill_schema(conn, LAST_SCANNING + 1, rows)
-    assert scanned_by(conn, steps(FILES[LAST_SCANNING + 1 :]).values()) == set()
+    parts = steps(FILES[LAST_SCANNING + 1 :])
+    under_locks = list(parts.values())[list(parts).index("lock_tables") :]
+    assert scanned_by(conn, under_locks) == set()
     assert scanned_by(conn, renewals().values()) == set()
     with closing(Database(database_url, timeout=800)) as database:
         schema.migrate(database)
