@@ -95,11 +95,11 @@ def init(
             **{name: value for name, value in bridge_options.items() if value},
         }
         table = bridge_options.pop("table")
+        if not bridge_options.get("dry_run"):
+            container.check_volume(context.obj, has_consent=bridge_options.get("yes", False))
     if table is not None:
         if jobs or applies:
             raise UsageError("expected --table without --jobs and --apply; to install without asking, pass --yes")
-        if applies_variables:
-            container.check_volume(context.obj, has_consent=bridge_options.get("yes", False))
         reporting = container.reporting_changes(context.obj) if applies_variables else nullcontext()
         with reporting:
             set_up_table(context.obj, table, url, force, service=service, **bridge_options)

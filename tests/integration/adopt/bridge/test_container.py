@@ -48,7 +48,7 @@ def test_apply_refuses_a_configuration_that_lacks_the_containers_bridge(team, co
     assert team.sql("select name from relay.sinks") == [("jobs",)]
 
 
-@pytest.mark.parametrize("command", ["run --drain", "init --yes"])
+@pytest.mark.parametrize("command", ["run --drain", "init --yes", "init --yes --done delete"])
 def test_no_bridge_is_installed_whose_file_would_end_with_the_container(new_team, redis_url, command):
     new_team.sql(JOBS + ADD_JOBS)
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
