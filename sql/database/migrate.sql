@@ -220,8 +220,9 @@ $old_relays$
 -- With Kafka's exactly_once, relays of schema 2 recorded their claims in another log, which no current relay reads. A message with such a
 -- token could therefore be sent twice. The token is a UUID of version 8 that ends with its creation time, in milliseconds.
 --
--- A later token can end like that too, but then its byte 9 is zero: see sinks/kafka/commit_record.py. That byte is random in an old token.
--- So it decides only if the database shows no sign of schema 2, which an upgrade by the release with schema 20 did not leave.
+-- A later token can end like that too, but its byte 9 is zero: see sinks/kafka/commit_record.py. In an old token that byte is random, so
+-- testing it misses one in 256. We therefore test it only if the database shows no sign of schema 2. An upgrade by the release with
+-- schema 20 left no such sign.
 --
 -- This reads the whole outbox, so it runs before the locks.
 do $old_tokens$
