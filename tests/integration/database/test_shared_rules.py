@@ -78,6 +78,20 @@ def test_a_role_with_grants_of_its_own_gets_the_shared_functions(database_url):
         conn.execute(f"set role {role}; {WRITE}")
         assert conn.execute("select cardinality(relay.lock_all('d', null))").fetchone() == (2,)
         assert conn.execute(statement("admin/reshard/end"), {"sink": "a", "shards": 4}).fetchone() == (False, False)
+        assert conn.execute(statement("admin/source_tables/note_triggers")).fetchone() == (True,)
+
+
+@pytest.mark.parametrize("columns", ["", "(sink, kind, key, payload)"], ids=["table", "columns"])
+def test_a_writer_with_grants_of_its_own_keeps_writing_to_a_strict_sink(database_url, columns):
+    role = f"own_{uuid4().hex}"
+    with closing(psycopg.connect(database_url)) as conn:  # Nothing is committed, so no role stays behind.
+        conn.execute(old_schema(2))
+        conn.execute("insert into relay.sinks (name, shards, strict) values ('a', 2, true)")
+        conn.execute(f"create role {role}; grant usage on schema relay to {role}")
+        conn.execute(f"grant insert {columns} on relay.outbox to {role}")
+        conn.execute(migrations.script(migrations.migrations()[2:]).encode())
+        conn.execute(f"set role {role}")
+        assert conn.execute("insert into relay.outbox (sink, kind, key, payload) values ('a', 'k', 'k', '1')").rowcount
 
 
 def test_the_compiled_trigger_chooses_the_shard_of_shard_of(conn):

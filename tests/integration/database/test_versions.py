@@ -113,6 +113,15 @@ def test_an_upgrade_waits_until_the_old_relays_have_stopped(database_url, how):
         assert version_of(conn) == NEWEST
 
 
+def test_an_old_relay_counts_between_two_of_its_reports(database_url):
+    """It reports every ten seconds. The report and the script are sent together, so that no time passes."""
+    report = "insert into relay.relays (worker, schema_version, seen_at) values ('web-1', 47, now() - interval '11 s')"
+    with autocommit(database_url) as conn:
+        conn.execute(old_schema(LAST))
+        with pytest.raises(psycopg.errors.RaiseException, match="web-1"):
+            conn.execute(f"{report};\n{script(migrations()[LAST:])}".encode())
+
+
 def test_an_old_relay_that_starts_while_the_upgrade_waits_for_a_lock_is_noticed(database_url):
     with autocommit(database_url) as conn, closing(Database(database_url)) as database, ThreadPoolExecutor(1) as pool:
         conn.execute(old_schema(LAST))

@@ -19,11 +19,12 @@ from relay import migrate
 from relay.database.connection import Database
 from relay.telemetry.source_tables import read_source_tables
 from tests.harness.command import Command
-from tests.harness.old_schemas import old_schema
+from tests.harness.old_schemas import LAST, old_schema
 from tests.servers.debezium import Routed, consumed
 from tests.servers.kafka import mock_cluster
 from tests.servers.postgres import every_postgres
 
+KEYLESS = "(id uuid default gen_random_uuid(), aggregate_id text, type text default 'Paid', payload json)"
 TABLE = """
     create table outbox (
       id             uuid primary key,
@@ -342,10 +343,9 @@ def test_a_missing_column_or_a_wrong_argument_is_named(conn):
 
 
 def test_an_upgrade_fails_no_insert_into_a_table_without_a_key(database_url):
-    columns = "(id uuid default gen_random_uuid(), aggregate_id text, type text default 'Paid', payload json)"
     with psycopg.connect(database_url, autocommit=True) as conn:
         conn.execute(old_schema(21))
-        conn.execute(f"create table outbox {columns} partition by list (type)")
+        conn.execute(f"create table outbox {KEYLESS} partition by list (type)")
         attach(conn)
         with conn.transaction():
             migrate(conn)
@@ -353,6 +353,42 @@ def test_an_upgrade_fails_no_insert_into_a_table_without_a_key(database_url):
         assert [(one.kind, one.key) for one in written(conn)] == [("Paid", None)]
         with closing(Database(database_url)) as database:
             assert [(one.name, one.state) for one in read_source_tables(database)] == [("public.outbox", "feeding")]
-        conn.execute(f"create table later {columns}; {TRIGGER.format('after').replace('outbox', 'later')}")
+        conn.execute(f"create table later {KEYLESS}; {TRIGGER.format('after').replace('outbox', 'later')}")
         with pytest.raises(psycopg.errors.UndefinedColumn):
             conn.execute("insert into later default values")
+
+
+def test_an_upgrade_fails_no_insert_into_a_keyless_partition_with_its_own_trigger(database_url):
+    with psycopg.connect(database_url, autocommit=True) as conn:
+        conn.execute(old_schema(21))
+        conn.execute(f"create table parent {KEYLESS} partition by list (type)")
+        conn.execute("create table outbox partition of parent default")
+        attach(conn)
+        with conn.transaction():
+            migrate(conn)
+        conn.execute("insert into parent default values")
+        assert [(one.kind, one.key) for one in written(conn)] == [("Paid", None)]
+
+
+def test_an_upgrade_excuses_no_table_that_was_refused_for_lack_of_a_key(database_url):
+    with psycopg.connect(database_url, autocommit=True) as conn:
+        conn.execute(old_schema(LAST))
+        conn.execute(f"create table outbox {KEYLESS}")
+        attach(conn)
+        with conn.transaction():
+            migrate(conn)
+        with pytest.raises(psycopg.errors.UndefinedColumn):
+            conn.execute("insert into outbox default values")
+
+
+def test_a_trigger_that_is_lost_right_after_an_upgrade_is_missed(database_url):
+    with psycopg.connect(database_url, autocommit=True) as conn, closing(Database(database_url)) as database:
+        conn.execute(old_schema(42))
+        conn.execute(TABLE)
+        attach(conn)
+        with conn.transaction():
+            migrate(conn)
+        conn.execute("drop trigger relay on outbox")
+        assert [(one.name, one.state == "feeding") for one in read_source_tables(database)] == [
+            ("public.outbox", False)
+        ]
