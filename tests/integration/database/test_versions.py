@@ -169,6 +169,15 @@ def test_without_a_sign_of_schema_2_its_token_is_told_from_a_later_one_that_ends
             schema.migrate(database)
 
 
+def test_the_ledger_of_a_running_cutover_keeps_its_keys(database_url):
+    has_key = "select from pg_index where indrelid = 'relay.ledger_default'::regclass and indisprimary"
+    with autocommit(database_url) as conn:
+        conn.execute(old_schema(43))
+        conn.execute("create table relay.ledger_default partition of relay.ledger default")
+        conn.execute(script(migrations()[43:]).encode())
+        assert conn.execute(has_key).rowcount == 1
+
+
 def test_each_function_has_one_copy(relay_database_url):
     text = "".join(file.read_text() for file in folder().rglob("*.sql"))
     written = Counter(re.findall(r"create (?:or replace )?function relay\.(\w+)", text))
