@@ -144,8 +144,9 @@ select not exists (select from relay.outbox o where o.sink = any(%(sinks)s) and 
    and (select true from relay.stuck_keys k where k.retry_at <= now() and (k.sink = any(%(sinks)s)) is true limit 1) is null
    and not exists (select from relay.withdrawn w where w.nth > 0 and w.sink = any(%(sinks)s))
    and not exists (select from relay.claims c where c.sink = any(%(sinks)s))
-   and not exists (select from relay.outbox o
-                    where o.sink = any(%(sinks)s) and o.run_at = 'infinity' and o.destination is not null)
+   and (select true from relay.outbox o
+         where o.sink = any(%(sinks)s) and o.run_at = 'infinity' and o.destination is not null
+         order by o.sink, o.destination limit 1) is null
    and (select true from relay.stuck_keys k
          where k.sink = any(%(sinks)s) and k.destination is not null order by k.sink, k.destination limit 1) is null
 
