@@ -245,35 +245,6 @@ comment on column relay.outbox.error_texts is
   'Tracebacks that include exception messages, if the sink allows them. Restrict access as for the payload.';
 comment on column relay.outbox.returned_xid is 'The transaction that last made the message ready under an old id.';
 
--- database/comments.sql names the feature that each index serves. Some indexes have `is true` in their condition, or the collation "C".
--- Only a statement that repeats this spelling can use such an index, and it can use no other, so plans do not depend on statistics.
-create index outbox_ready on relay.outbox (sink, shard, id) where run_at is null;
-create index outbox_scheduled on relay.outbox (run_at) where run_at < 'infinity';
-create index outbox_returned on relay.outbox (sink, shard, id) where run_at is null and due_at is not null;
-create index outbox_newly_returned on relay.outbox (sink collate "C", returned_xid)
-  where (run_at is null and returned_xid is not null) is true;
-create index outbox_held on relay.outbox (sink, destination, id) where run_at = 'infinity' and destination is not null;
-create index outbox_on_hold on relay.outbox (hold, id) where hold is not null;
-create index outbox_turns on relay.outbox (sink collate "C", coalesce(priority, 'normal') collate "C", coalesce(fair_group, 0), id)
- where run_at is null and (priority <> 'normal' or fair_group is not null);
-create index outbox_by_state on relay.outbox (
-  (case when run_at < 'infinity' then case when last_error is null then 'later' else 'retrying' end
-        when hold is null and destination is null then 'keyed' else 'held' end),
-  sink, run_at)
- where (run_at is not null) is true;
--- Only a claim can find out whether the broker has a message with prior tokens, so that message expires when it is claimed.
-create index outbox_expiring on relay.outbox (expires_at) where expires_at is not null and prior_tokens is null;
--- A message with on_duplicate is always inserted, so its writer waits for no other writer.
-create unique index outbox_dedupe on relay.outbox (sink, dedupe_key, (case when on_duplicate is null then 0 else id end))
- where dedupe_key is not null;
--- For a table without a key, Debezium takes the first unique index by name, and fails at the expression in outbox_dedupe.
-create unique index outbox_cdc_key on relay.outbox (id) where false;
-create index outbox_tasks on relay.outbox (message_id) where headers operator(pg_catalog.?) 'celery';
-create index outbox_jobs on relay.outbox (message_id) where headers operator(pg_catalog.?) 'sidekiq';
--- The condition is the body of relay.is_job_id, which a writer may have no privilege to call.
-create index outbox_job_ids on relay.outbox (message_id)
-  where pg_catalog.substring(pg_catalog.uuid_send(message_id), 7, 2) operator(pg_catalog.=) '\x40b5';
-
 create table relay.claims (
   token        uuid constraint claims_by_token primary key,
   sink         text not null,
@@ -332,13 +303,13 @@ create table relay.stuck_keys (
 alter table relay.stuck_keys alter key set statistics 0, alter reason set statistics 0, alter destination set statistics 0;
 create index stuck_keys_due on relay.stuck_keys (retry_at) where retry_at is not null;
 create index stuck_keys_held on relay.stuck_keys (sink, destination, key_hash) where destination is not null;
-create index stuck_keys_by_age on relay.stuck_keys (sink, destination, upto)
- where destination is not null;
 create index stuck_keys_on_hold on relay.stuck_keys (hold) where hold is not null;
-create index stuck_keys_by_xid on relay.stuck_keys (sink collate "C", (coalesce(created_xid, 0)));
 create index stuck_keys_by_state on relay.stuck_keys (
   (case when retry_at is null then 'blocked_keys' when hold is null then 'stuck_keys' else 'held_keys' end), sink)
  where (upto is not null) is true;
+create index stuck_keys_by_age on relay.stuck_keys (sink, destination, upto)
+ where destination is not null;
+create index stuck_keys_by_xid on relay.stuck_keys (sink collate "C", (coalesce(created_xid, 0)));
 comment on table relay.stuck_keys is 'Keys of ordered sinks whose first message is not delivered yet.';
 comment on column relay.stuck_keys.sink is 'Ordered sink.';
 comment on column relay.stuck_keys.key_hash is 'Hash of the key, by which its waiting messages are found.';
@@ -1138,11 +1109,42 @@ comment on view relay.own_delayed_jobs is 'The delayed jobs of the tables that t
 -- The functions are installed here.
 
 
--- Indexes and views that call functions -----------------------------------------------------------------------------------------------
+-- The outbox's indexes, and other objects that call functions -------------------------------------------------------------------------
 
+-- database/comments.sql names the feature that each index serves. Some indexes have `is true` in their condition, or the collation "C".
+-- Only a statement that repeats this spelling can use such an index, and it can use no other, so plans do not depend on statistics.
+--
+-- Among indexes of equal cost, the planner takes the newest. So they have the order in which upgrades create them.
+create index outbox_ready on relay.outbox (sink, shard, id) where run_at is null;
+create index outbox_scheduled on relay.outbox (run_at) where run_at < 'infinity';
+create index outbox_returned on relay.outbox (sink, shard, id) where run_at is null and due_at is not null;
 create index outbox_waiting on relay.outbox (sink, relay.hash_of(key, null), id) where run_at = 'infinity';
+create index outbox_held on relay.outbox (sink, destination, id) where run_at = 'infinity' and destination is not null;
+-- Only a claim can find out whether the broker has a message with prior tokens, so that message expires when it is claimed.
+create index outbox_expiring on relay.outbox (expires_at) where expires_at is not null and prior_tokens is null;
+create index outbox_on_hold on relay.outbox (hold, id) where hold is not null;
+-- A message with on_duplicate is always inserted, so its writer waits for no other writer.
+create unique index outbox_dedupe on relay.outbox (sink, dedupe_key, (case when on_duplicate is null then 0 else id end))
+ where dedupe_key is not null;
+create index outbox_by_state on relay.outbox (
+  (case when run_at < 'infinity' then case when last_error is null then 'later' else 'retrying' end
+        when hold is null and destination is null then 'keyed' else 'held' end),
+  sink, run_at)
+ where (run_at is not null) is true;
+create index outbox_turns on relay.outbox (sink collate "C", coalesce(priority, 'normal') collate "C", coalesce(fair_group, 0), id)
+ where run_at is null and (priority <> 'normal' or fair_group is not null);
 create index outbox_keys on relay.outbox (sink, relay.hash_of(key, null), id)
  where (run_at is null and key is not null and (priority <> 'normal' or fair_group is not null)) is true;
+create index outbox_tasks on relay.outbox (message_id) where headers operator(pg_catalog.?) 'celery';
+create index outbox_jobs on relay.outbox (message_id) where headers operator(pg_catalog.?) 'sidekiq';
+-- The condition is the body of relay.is_job_id, which a writer may have no privilege to call.
+create index outbox_job_ids on relay.outbox (message_id)
+  where pg_catalog.substring(pg_catalog.uuid_send(message_id), 7, 2) operator(pg_catalog.=) '\x40b5';
+create index outbox_newly_returned on relay.outbox (sink collate "C", returned_xid)
+  where (run_at is null and returned_xid is not null) is true;
+-- For a table without a key, Debezium takes the first unique index by name, and fails at the expression in outbox_dedupe.
+create unique index outbox_cdc_key on relay.outbox (id) where false;
+
 create index history_job_ids on relay.history_batches
   using gin (relay.job_ids(message_ids)) with (gin_pending_list_limit = 256);
 

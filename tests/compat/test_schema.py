@@ -14,7 +14,7 @@ from relay.database.migrations import OLDEST_SCHEMA, migrations
 from release.schema_script import schema_script
 from tests.compat.deployment import Deployment
 from tests.compat.releases import BEFORE_KEYS, COMMITS, TREE, install, title, with_migration
-from tests.harness.catalog import catalog, differences
+from tests.harness.catalog import catalog, differences, index_order
 from tests.servers.base import autocommit
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_database
 
@@ -111,6 +111,7 @@ def assert_users_objects_work(deployment, writer_url):
 def test_it_equals_a_new_one_and_the_objects_of_users_work(released, roles, relay_database_url, how):
     upgrade(released, how)
     assert_equals_a_new_one(released, relay_database_url)
+    assert index_order(released.url) == index_order(relay_database_url)
     assert_users_objects_work(released, make_conninfo(released.url, user=roles.writer))
 
 

@@ -50,6 +50,11 @@ select concat_ws(' ', 'grant', granted.name, g.privilege_type, g.grantee::regrol
  union all
 select concat_ws(' ', 'oldest', version, name) from relay.migrations
 """
+INDEX_ORDER = """
+select i.indexrelid::regclass::text from pg_index i
+ where i.indrelid in ('relay.outbox'::regclass, 'relay.stuck_keys'::regclass) and not i.indisprimary
+ order by i.indrelid::regclass::text, i.indexrelid
+"""
 
 
 def catalog(url):
@@ -61,3 +66,9 @@ def catalog(url):
 def differences(url, other_url):
     """The objects that the two databases do not have alike, each as its type and name."""
     return {" ".join(line.split()[:2]) for line in catalog(url) ^ catalog(other_url)}
+
+
+def index_order(url):
+    """The indexes of the queue's large tables, oldest first. The planner takes the newest of equally good ones."""
+    with psycopg.connect(url) as conn:
+        return [name for (name,) in conn.execute(INDEX_ORDER)]
