@@ -81,3 +81,13 @@ def fill(conn, shape, messages, *, analyzed):
         conn.execute(SHAPES[shape].format(messages=messages).encode())
     if analyzed:
         conn.execute("analyze relay.outbox, relay.dead, relay.stuck_keys, relay.history_batches, relay.audit")
+
+
+def create_indexes_by_name(conn):
+    """Give the indexes the order of a restored dump. Without statistics, the planner often takes the newest."""
+    indexes = conn.execute(
+        "select i.indexrelid::regclass::text, pg_get_indexdef(i.indexrelid) from pg_index i where not i.indisprimary"
+        " and i.indrelid = any('{relay.outbox,relay.stuck_keys,relay.dead}'::regclass[]) order by 1"
+    ).fetchall()
+    for name, definition in indexes:
+        conn.execute(f"drop index {name}; {definition}".encode())

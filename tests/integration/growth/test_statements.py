@@ -8,7 +8,7 @@ import pytest
 from tests.harness.buffers import may_grow, metered, quiet_server  # noqa: F401
 from tests.harness.walk import BATCH
 from tests.integration.growth.listed import IN_ONE_SHAPE, LOOKUPS, NOT_RUN, SCANS
-from tests.integration.growth.shapes import SHAPES, fill
+from tests.integration.growth.shapes import SHAPES, create_indexes_by_name, fill
 from tests.integration.growth.work import Work, working
 from tests.servers.postgres import new_database
 
@@ -18,26 +18,23 @@ MESSAGES_A_PAGE = 35
 BUFFERS_AN_UPDATE = 20
 MOST_PASSES = 4
 """A scan has a pass for each state, and the walk leaves old versions of rows behind."""
-USUAL = ("all due", True)
+USUAL = ("all due", "analyzed")
 CASES = [
-    pytest.param(
-        shape,
-        analyzed,
-        id=f"{shape}, {'analyzed' if analyzed else 'never analyzed'}",
-        marks=() if (shape, analyzed) == USUAL else pytest.mark.long,
-    )
+    pytest.param(shape, past, id=f"{shape}, {past}", marks=() if (shape, past) == USUAL else pytest.mark.long)
     for shape in SHAPES
-    for analyzed in (True, False)
+    for past in ("analyzed", "never analyzed", "restored")
 ]
 
 
-@pytest.mark.parametrize(("shape", "analyzed"), CASES)
+@pytest.mark.parametrize(("shape", "past"), CASES)
 @pytest.mark.usefixtures("quiet_server")
-def test_a_statement_is_flat_or_listed(postgres, relay_template, tmp_path, shape, analyzed):
+def test_a_statement_is_flat_or_listed(postgres, relay_template, tmp_path, shape, past):
     def measure(messages):
         meters = {}
         with new_database(postgres, relay_template(postgres)) as url, working(url, tmp_path / str(messages)) as work:
-            fill(work.stage.conn, shape, messages, analyzed=analyzed)
+            if past == "restored":
+                create_indexes_by_name(work.stage.conn)
+            fill(work.stage.conn, shape, messages, analyzed=past == "analyzed")
             for step in STEPS:
                 with metered() as meters[step.__name__]:
                     step(work)
