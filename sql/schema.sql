@@ -1109,12 +1109,13 @@ comment on view relay.own_delayed_jobs is 'The delayed jobs of the tables that t
 -- The functions are installed here.
 
 
--- The outbox's indexes, and other objects that call functions -------------------------------------------------------------------------
+-- The outbox's indexes, and objects that call functions -------------------------------------------------------------------------------
 
 -- database/comments.sql names the feature that each index serves. Some indexes have `is true` in their condition, or the collation "C".
 -- Only a statement that repeats this spelling can use such an index, and it can use no other, so plans do not depend on statistics.
 --
--- Among indexes of equal cost, the planner takes the newest. So they have the order in which upgrades create them.
+-- Among indexes of equal cost, the planner takes the newest. These are in the order in which upgrades create them, so that new and
+-- upgraded databases get the same plans.
 create index outbox_ready on relay.outbox (sink, shard, id) where run_at is null;
 create index outbox_scheduled on relay.outbox (run_at) where run_at < 'infinity';
 create index outbox_returned on relay.outbox (sink, shard, id) where run_at is null and due_at is not null;

@@ -52,7 +52,7 @@ select concat_ws(' ', 'oldest', version, name) from relay.migrations
 """
 INDEX_ORDER = """
 select i.indexrelid::regclass::text from pg_index i
- where i.indrelid in ('relay.outbox'::regclass, 'relay.stuck_keys'::regclass) and not i.indisprimary
+ where i.indrelid = any('{relay.outbox,relay.stuck_keys,relay.dead}'::regclass[]) and not i.indisprimary
  order by i.indrelid::regclass::text, i.indexrelid
 """
 
