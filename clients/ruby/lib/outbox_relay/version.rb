@@ -1,5 +1,5 @@
 # frozen_string_literal: true
 
 module OutboxRelay
-  VERSION = "1.25.2"
+  VERSION = "2.0.0rc1"
 end
