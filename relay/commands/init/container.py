@@ -47,14 +47,12 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
 
     A file beside the configuration records what was applied, so that a restart needs neither the table nor consent.
     """
-    from relay.config.sources import config_file
-
     answers = ", ".join(PREFIX + name for name in ANSWERS if variable(name))
     if not variable("TABLE"):
         if answers:
             print_notice(f"Error: not applied, because {PREFIX}TABLE is not set: {answers}")
         return has_consent
-    file = config_file(options.config, os.environ).absolute()
+    file = _config_file(options)
     record = _record_of(file)
     applied = record.read_text().split() if record.exists() else []
     new_names = [name for name, digest in _digests(file).items() if digest not in applied]
@@ -80,9 +78,8 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
 def reporting_changes(options: Globals) -> Iterator[None]:
     """Warn of each setting in the configuration file that the block replaces, because it may have been an edit."""
     from relay.adopt.bridge.config_file import describe_replaced, read_settings
-    from relay.config.sources import config_file
 
-    file = config_file(options.config, os.environ).absolute()
+    file = _config_file(options)
     settings_before = read_settings(file)
     try:
         yield
@@ -93,11 +90,15 @@ def reporting_changes(options: Globals) -> Iterator[None]:
 
 def record_variables(options: Globals) -> None:
     """Record that the configuration file has the variables' current values."""
-    from relay.config.sources import config_file
-
-    file = config_file(options.config, os.environ).absolute()
+    file = _config_file(options)
     with suppress(OSError):  # The folder may be read-only.
         _record_of(file).write_text("\n".join(_digests(file).values()))
+
+
+def _config_file(options: Globals) -> Path:
+    from relay.config.sources import config_file
+
+    return config_file(options.config, os.environ).absolute()
 
 
 def _record_of(file: Path) -> Path:
@@ -115,9 +116,7 @@ def check_volume(options: Globals, *, has_consent: bool) -> None:
 
     The draft depends on the rows that the table has now, so the next container must not draft it again.
     """
-    from relay.config.sources import config_file
-
-    file = config_file(options.config, os.environ).absolute()
+    file = _config_file(options)
     is_kept = file.exists() or any(map(os.path.ismount, file.resolve().parents[:-1]))
     if not is_kept and (has_consent or sys.stdin.isatty()):
         raise UsageError(f"{file} would be lost with this container. Keep it in a volume: -v bridge:{file.parent}")
