@@ -39,21 +39,25 @@ COMMITS = {
     48: "91bf1eb",
     49: "5872017",
     50: "1e2a517",
+    51: "7e47af3",
 }
 """The commit of each release, by its schema version."""
+CANDIDATES = {51}
+"""The schemas that only a release candidate has had."""
 _RELEASES = {"1.24.3": (50, "657ba02")} | {schema: (schema, commit) for schema, commit in COMMITS.items()}
 RELEASES = dict(sorted(_RELEASES.items(), key=lambda item: item[1][0]))
 """The schema version and the commit of each release, oldest first. One release of each schema goes by that number."""
+SCHEMA = migrations()[-1].version
 
 
 def _latest_before(schema):
-    return [name for name, (version, _) in RELEASES.items() if version < schema][-1]
+    return [name for name, (version, _) in RELEASES.items() if version < schema and name not in CANDIDATES][-1]
 
 
-PREVIOUS = list(RELEASES)[-1]
-"""The latest of them, which has the most to keep. The system tier checks it, and the long tier all others."""
-MIGRATED = _latest_before(migrations()[-1].version)
-"""The latest that an upgrade has to migrate."""
+PREVIOUS = _latest_before(SCHEMA + 1)
+"""The latest that is not a candidate. The system tier checks it, and the long tier all others."""
+MIGRATED = _latest_before(SCHEMA)
+"""The latest such release that an upgrade has to migrate."""
 TOO_OLD = 47
 """A release whose relays may not run on today's schema."""
 BEFORE_KEYS = 21
@@ -70,15 +74,14 @@ def title(name):
     return f"schema{name}" if name in COMMITS else name
 
 
-def _releases(in_ci, oldest=0, newest=None):
+def _releases(in_ci, oldest=0, newest=SCHEMA):
     """Return the releases from the schema `oldest` up to `newest`. The system tier runs only `in_ci`."""
-    newest = newest or RELEASES[in_ci][0]
     names = [name for name, (schema, _) in RELEASES.items() if oldest <= schema <= newest]
     return [pytest.param(name, id=title(name), marks=() if name == in_ci else pytest.mark.long) for name in names]
 
 
 SCHEMAS = _releases(PREVIOUS)
-with_migration = pytest.mark.parametrize("release", _releases(MIGRATED), indirect=True)
+with_migration = pytest.mark.parametrize("release", _releases(MIGRATED, newest=SCHEMA - 1), indirect=True)
 """Marks a test of the migrations themselves. The system tier runs it with `MIGRATED` in place of `PREVIOUS`."""
 side_by_side = pytest.mark.parametrize("release", _releases(PREVIOUS, oldest=OLDEST_SCHEMA), indirect=True)
 """Marks a test for the releases whose relays may run on today's schema."""
