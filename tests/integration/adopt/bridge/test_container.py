@@ -25,7 +25,7 @@ def lose_volume(container):
 
 def test_a_script_that_begins_with_init_has_the_bridge_at_each_start(new_team, volume, redis_url, redis_client):
     new_team.sql(JOBS)
-    commands = "relay apply --yes && relay status --json >status && exec relay run --drain"
+    commands = "relay migrate && relay apply --yes && relay status --json >status && exec relay run --drain"
     script = f"test -s relay.toml || relay init --yes && {commands}"
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
     for total in (20, 40):
