@@ -13,11 +13,13 @@ _SECRET_NAME: Final = re.compile(
 )
 _FILE_NAME: Final = re.compile(r"location|file|path|certs?$|bundle")
 # Match up to the line's last "@", because a password that is not percent-encoded may contain "@", "/" and spaces.
-_USERINFO: Final = re.compile(r"(?<=://)([^\s/?#:@]*):.*@")
-# In a NATS URL, a login without a colon is a token.
-_TOKEN: Final = re.compile(r"\b((?:nats|tls)://)[^:@]*@(?:.*@)?", re.IGNORECASE)
+_USERINFO: Final = re.compile(r"(?<=://)([^\s/?#:]*):.*@")
+# A login that does not begin with "user:" is a password or a token, except to PostgreSQL. An HTTP path may have an "@".
+_LONE_SECRET: Final = re.compile(r"(?i)(?<![\w+])(?!postgres|https?:)([\w+]++://)(?!/|[^\s/?#:@]*+:).*@")
+_HTTP_TOKEN: Final = re.compile(r"(?i)(https?://)[^:/?#@]++@(?:[^/?#]*@)?")
 # A mistyped URL still contains its password.
 _MALFORMED_USERINFO: Final = re.compile(r":.*@")
+_MALFORMED_LONE_SECRET: Final = re.compile(r"^[^:]*@")
 _MALFORMED_SETTING: Final = re.compile(r"(?i)^(\s*(?:pass|pwd|secret|token)\w*\s*:\s*)(?!//).+")
 _SETTING: Final = r"((?:pass|pwd|secret|token)\w{0,200}+\s*+=\s*)"
 _QUOTED: Final = r"""'(?:\\.|[^'\\])*'?|"(?:\\.|[^"\\])*"?"""
@@ -27,7 +29,6 @@ _IN_CONNINFO: Final = re.compile(rf"{_SETTING}(?:{_QUOTED}|(?:\\.|\S)+)", re.IGN
 _HTTP_PATH: Final = re.compile(r"(?is)(https?://[^/?#]*+[/?#]).+")
 # A webhook's URL with a mistyped scheme, or without one.
 _MALFORMED_HTTP_PATH: Final = re.compile(r"(?is)^(\W*+(?:h[a-z]*+:?/++|(?=[\w-]++\.))[^/?#]++[/?#]).+")
-_HTTP_TOKEN: Final = re.compile(r"(?i)(https?://)[^:/?#@]++@")
 # Matches a plausible parameter name. Any other text may be a token, or part of a password that is not percent-encoded.
 _PARAMETER: Final = re.compile(r"([A-Za-z][A-Za-z_.-]{2,39})=")
 _PUBLIC_URLS: Final = frozenset(["queue", "source"])
@@ -39,7 +40,9 @@ def mask_url(text: str) -> str:
     if "=" in text:
         text = (_IN_QUERY if "://" in text else _IN_CONNINFO).sub(rf"\1{MASK}", text)
     if "://" in text:
-        return _replace_userinfo(_TOKEN, rf"\1{MASK}@", _replace_userinfo(_USERINFO, rf"\1:{MASK}@", text))
+        text = _replace_userinfo(_LONE_SECRET, rf"\1{MASK}@", text)
+        text = _replace_userinfo(_HTTP_TOKEN, rf"\1{MASK}@", text)
+        return _replace_userinfo(_USERINFO, rf"\1:{MASK}@", text)
     return _MALFORMED_SETTING.sub(rf"\1{MASK}", _replace_userinfo(_MALFORMED_USERINFO, f":{MASK}@", text))
 
 
@@ -78,7 +81,9 @@ def mask_wrong(names: Iterable[str], value: Any) -> Any:
     is_url = bool(names) and names[-1].endswith(("url", "standbys"))
     if "://" in value or is_url:
         value = re.sub(r"(?<=\?).+", lambda query: _mask_query(query[0]), value, flags=re.DOTALL)
-    return _CONNINFO_VALUE.sub(rf"\1{MASK}", value) if is_url and "://" not in value else value
+    if is_url and "://" not in value:
+        return _CONNINFO_VALUE.sub(rf"\1{MASK}", _MALFORMED_LONE_SECRET.sub(f"{MASK}@", value))
+    return value
 
 
 def parameter_name(pair: str) -> str | None:
@@ -113,4 +118,4 @@ def _mask_webhook(names: list[str], text: str) -> str:
         return text
     if names[-1:] == ["url"] and names[0] in ("url", "endpoints"):
         text = _MALFORMED_HTTP_PATH.sub(rf"\1{MASK}", text)
-    return _HTTP_PATH.sub(rf"\1{MASK}", _HTTP_TOKEN.sub(rf"\1{MASK}@", text))
+    return _HTTP_PATH.sub(rf"\1{MASK}", text)

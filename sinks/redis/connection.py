@@ -199,6 +199,8 @@ def _user_options(location: Location, config: SinkConfig) -> dict[str, Any]:
     """Return the options of redis-py from the URL's query and from `client`."""
     _check_numbers(config.client)
     user_options = {**location.options, **config.client}
+    if location.lone_login:
+        user_options.setdefault("username" if "password" in user_options else "password", location.lone_login)
     verify = user_options.get("ssl_cert_reqs")
     if isinstance(verify, str):
         # Celery's URLs say CERT_NONE, where redis-py wants "none".

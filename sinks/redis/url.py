@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Literal
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -32,6 +32,8 @@ class Location:
     """The addresses of the sentinels, or of the cluster's nodes."""
     service: str = ""
     """The name under which the sentinels monitor the primary."""
+    lone_login: str = field(default="", repr=False)
+    """A login without a colon. It is the password, as for redis-cli and Sidekiq, unless an option gives that."""
 
     def __str__(self) -> str:
         """Describe the servers and the database, without login and options, in a canonical form."""
@@ -68,7 +70,7 @@ def parse(url: str) -> Location:
     transport, _, kind = parts.scheme.partition("+")
     if not kind:
         _check_server(parts)
-        return Location("server", parse_url(url))
+        return _location("server", url)
     login, _, hosts = parts.netloc.rpartition("@")
     path = [unquote(step) for step in parts.path.split("/")[1:]]
     match kind, path:
@@ -105,7 +107,16 @@ def _check_server(parts: SplitResult) -> None:
 
 def _multi_host_location(kind: Kind, url: str, hosts: str, service: str = "") -> Location:
     port = _SENTINEL_PORT if kind == "sentinel" else _SERVER_PORT
-    return Location(kind, parse_url(url), tuple(_parse_address(host, port) for host in hosts.split(",")), service)
+    return _location(kind, url, tuple(_parse_address(host, port) for host in hosts.split(",")), service)
+
+
+def _location(kind: Kind, url: str, addresses: tuple[Address, ...] = (), service: str = "") -> Location:
+    parts = urlsplit(url)
+    options = parse_url(url)
+    if parts.username and parts.password is None:
+        # redis-py takes it for a user's name.
+        return Location(kind, options, addresses, service, lone_login=options.pop("username"))
+    return Location(kind, options, addresses, service)
 
 
 def _parse_address(text: str, default_port: int) -> Address:

@@ -172,3 +172,25 @@ def test_name_that_leads_elsewhere_now_is_followed(monkeypatch: pytest.MonkeyPat
 
 def _looks_up() -> bool:
     return any(thread.name == "redis-name" for thread in threading.enumerate())
+
+
+def test_login_without_a_colon_is_a_password_that_nothing_prints(outbox):
+    with run_redis() as server, server.client() as client:
+        client.config_set("requirepass", "s3cret/")
+        url = server.url.replace("//", "//s3cret%2F@")
+        outbox.configure({"main": {"type": "sidekiq", "url": url}})
+        outbox.insert()
+        results = [outbox.run_relay(*command) for command in (["run", "--drain"], ["config", "show"], ["doctor"])]
+        assert len(jobs(client)) == 1
+        assert "s3cret" not in "".join(result.stdout + result.stderr for result in results)
+
+
+@pytest.mark.parametrize(
+    ("login", "query", "options"),
+    [("a", "?password=b", {}), ("a", "", {"password": "b"}), ("b", "", {"username": "a"})],
+)
+def test_login_without_a_colon_is_what_the_options_lack(login, query, options):
+    with run_redis() as server, server.client() as client:
+        client.execute_command("ACL SETUSER a on >b ~* +@all")
+        with streams(server.url.replace("//", f"//{login}@") + query, client=options):
+            assert "a" in {one["user"] for one in client.client_list()}

@@ -27,6 +27,14 @@ from relay.config.masking import MASK, mask_url, mask_value, mask_wrong, secret_
         ("postgres:/bob:s3cret@x", "postgres:***@x"),
         ("redis//:s3cret@h", "redis//:***@h"),
         ("password:s3cret", "password:***"),
+        ("redis://s3cret@redis:6379/0", "redis://***@redis:6379/0"),
+        ("at Valkey+sentinel://s3/c:r@et@a:1,b:2/main", "at Valkey+sentinel://***@a:1,b:2/main"),
+        ("nats://s3cret@a:4222,nats://s3cret@b:4222", "nats://***@b:4222"),
+        ("amqp://me@example.com:s3cret@rabbit", "amqp://***@rabbit"),
+        ("GET https://s3@cret@example.com/a failed", "GET https://***@example.com/a failed"),
+        ("postgresql://me@server:s3cret@db/app", "postgresql://me@server:***@db/app"),
+        ("postgresql+psycopg://relay@db/app", "postgresql+psycopg://relay@db/app"),
+        ("unix:///run/redis@jobs.sock", "unix:///run/redis@jobs.sock"),
         ("postgresql://relay@db:5433/app", "postgresql://relay@db:5433/app"),
         ("redis://redis:6379/0", "redis://redis:6379/0"),
         ("shop.jobs:send_receipt", "shop.jobs:send_receipt"),
@@ -63,6 +71,11 @@ def test_values_at_any_depth() -> None:
         "secret": {"of": ["***"]},
         "key": True,
     }
+
+
+@pytest.mark.parametrize("url", ["s3cret@redis:6379", "redis//s3cret@redis", "redis:/s3cret@redis"])
+def test_a_mistyped_url_with_only_a_password(url):
+    assert "s3cret" not in mask_wrong(["sinks", "a", "url"], url)
 
 
 def test_wrong_options_of_a_client_may_be_mistyped_secrets() -> None:
