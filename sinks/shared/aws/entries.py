@@ -11,6 +11,7 @@ import base64
 import hashlib
 import re
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from functools import cache, lru_cache
 from typing import Any, ClassVar, Final, NamedTuple
 
@@ -193,17 +194,17 @@ def legal_group(group: str) -> str:
 
 
 def _body(message: Message) -> tuple[str, bool]:
-    """Return the SQS body, and whether it is in base64: that is so for a binary body, and for a payload with characters
-    that SQS forbids. Raises `Unsendable` if the message is empty.
+    """Return the SQS body, and whether it is in base64: that is so unless the data is UTF-8 text that SQS accepts.
+    Raises `Unsendable` if the message is empty.
     """
-    if not message.data:
+    data = message.data
+    if not data:
         raise Unsendable("empty: SQS takes no message without a body")
-    if message.payload is not None:
-        # Bytes that are not UTF-8 become surrogates, which are illegal.
-        text = message.payload.decode(errors="surrogateescape")
-        if not (message.payload.translate(None, _LEGAL_ASCII) and ILLEGAL.search(text)):
+    with suppress(UnicodeDecodeError):
+        text = data.decode()
+        if not (data.translate(None, _LEGAL_ASCII) and ILLEGAL.search(text)):
             return text, False
-    return base64.b64encode(message.data).decode("ascii"), True
+    return base64.b64encode(data).decode("ascii"), True
 
 
 def _utf8_length(text: str) -> int:

@@ -103,8 +103,8 @@ def test_payload_with_a_character_that_aws_refuses_travels_in_base64(text: str) 
     assert taken_by_aws(made)
 
 
-@pytest.mark.parametrize("body", [b"\xff\xfe\x00", b"plain text", b'{"json": true}', bytes(range(256))])
-def test_body_travels_in_base64(body: bytes) -> None:
+@pytest.mark.parametrize("body", [b"\xff\xfe\x00", b"\x08\x01", b"zo\xeb", b"\xed\xa0\x80", bytes(range(256))])
+def test_binary_body_travels_in_base64(body: bytes) -> None:
     made = entry(message(1, payload=None, body=body))
     assert base64.b64decode(made.fields["MessageBody"], validate=True) == body
     assert made.fields["MessageAttributes"]["content-encoding"]["StringValue"] == "base64"
@@ -141,7 +141,7 @@ def test_headers_beyond_ten_attributes_are_packed() -> None:
 
 def test_body_in_base64_leaves_room_for_six_headers() -> None:
     headers = {f"h{number}": "x" for number in range(7)}
-    found = attributes(message(1, payload=None, body=b"x", headers=headers))
+    found = attributes(message(1, payload=None, body=b"\xff", headers=headers))
     assert len(found) == 10
     assert json.loads(found["headers"]) == {"h5": "x", "h6": "x"}
 
