@@ -144,10 +144,10 @@ class HttpOptions(RequestOptions):
     request for an hour."""
     idempotency_key: Literal["bare", "quoted"] = "bare"
     """The form of `Idempotency-Key`. The IETF's draft asks for a quoted string. `webhook-id` never has quotes."""
-    header_names: Literal["verbatim", "hyphens"] = "verbatim"
+    header_names: Literal["verbatim", "hyphens"] = "hyphens"
     """With `"hyphens"`, every character but letters and digits becomes `-` in the names of a message's headers.
 
-    Use it behind nginx, which silently drops a header such as `Outbox-Header-tenant_id`.
+    `"verbatim"` keeps underscores and dots. nginx silently drops such a header, for example `Outbox-Header-tenant_id`.
     """
     envelope: Literal["raw", "cloudevents", "cloudevents-structured"] = "raw"
     """The format in which a message is sent. See docs/sinks/envelopes.md."""

@@ -133,11 +133,15 @@ def _media_type(text: str) -> str:
 
 
 def _add_message_header(headers: dict[str, str], name: str, text: str, hyphens: bool) -> None:
-    """Add one of the message's own headers. Values that end up with the same name are joined by a comma."""
+    """Add one of the message's own headers. Different values that end up with one name are joined by a comma."""
     if name in TRACE and _IS_PRINTABLE(text):
         headers[name] = text
         return
     name = "outbox-header-" + quote(name, "", errors="surrogatepass").lower()
     if hyphens:
         name = _NOT_FOR_PROXIES.sub("-", name)
-    headers[name] = f"{headers[name]}, {escaped(text)}" if name in headers else escaped(text)
+    value = escaped(text)
+    if name not in headers:
+        headers[name] = value
+    elif value not in headers[name].split(", "):  # An escaped value has no space.
+        headers[name] += f", {value}"

@@ -68,17 +68,25 @@ def test_a_quoted_idempotency_key_leaves_the_signed_id_as_it_is(receiver):
 
 @pytest.mark.parametrize("envelope", ["raw", "cloudevents"])
 @pytest.mark.system
-def test_every_header_passes_nginx_with_hyphens(receiver, envelope):
+def test_every_header_passes_nginx_by_default(receiver, envelope):
     one = message(1, headers={"tenant_id": "a", "relay.replay": 1, "zoë": "c", "x-y": "d"})
     with run_nginx(f"location / {{ proxy_pass {receiver.url}; }}") as port:
-        for names in ("verbatim", "hyphens"):
-            with opened(f"http://{LOCALHOST}:{port}", header_names=names, envelope=envelope) as sink:
+        for keys in ({"header_names": "verbatim"}, {}):
+            with opened(f"http://{LOCALHOST}:{port}", envelope=envelope, **keys) as sink:
                 assert send(sink, one) == [DELIVERED]
     prefix = "outbox-header-"
     assert [
         {name.removeprefix(prefix): value for name, value in request.headers.items() if name.startswith(prefix)}
         for request in receiver.accepted
     ] == [{"x-y": "d"}, {"tenant-id": "a", "relay-replay": "1", "zo-c3-ab": "c", "x-y": "d"}]
+
+
+def test_headers_that_get_one_name_lose_no_value_and_repeat_none(receiver):
+    one = message(1, headers={"a-b": "1", "a_b": "1", "x-y": "2", "x.y": "3, 2", "x_y": "2"})
+    with opened(receiver.url, headers={"X_Own": "{kind}"}) as sink:
+        assert send(sink, one) == [DELIVERED]
+    got = receiver.accepted[0].headers
+    assert (got["outbox-header-a-b"], got["outbox-header-x-y"], got["X_Own"]) == ("1", "2, 3,%202", one.kind)
 
 
 def test_a_writer_s_text_stays_one_segment_and_one_parameter(receiver):
