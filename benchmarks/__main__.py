@@ -11,6 +11,7 @@ NAMES = (
     "insert",
     "releases",
     "bridge",
+    "kafka_codecs",
     "sizing",
     "dead_rows",
     "meltdown",

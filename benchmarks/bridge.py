@@ -1,7 +1,6 @@
 """A bridged table beside `relay.outbox`: backlogs, latency, and pages read."""
 
 import json
-import os
 import random
 import re
 import statistics
@@ -10,16 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 import psycopg
 from confluent_kafka import Consumer, TopicPartition
 
 from benchmarks.dead_rows import PAGES, SETTLE_S, STEP, steadily
-from benchmarks.deployed import deployed, release_name, server, sql
+from benchmarks.deployed import cpu_seconds, deployed, release_name, server, sql
 from benchmarks.report import Report, arguments
 from benchmarks.stage import PAYLOAD_BYTES
-from relay.adopt.bridge.new_sink import KAFKA_COMPRESSION
 from tests.compat.releases import RELEASES, TREE, install
 from tests.harness.sql_path import row_id
 from tests.integration.adopt import procrastinate
@@ -70,12 +67,6 @@ ROWS = """
 select 'main', floor(random() * 1000)::text, jsonb_build_object('at', %s::float8, 'text', %s::text)
   from generate_series(1, %s)
 """
-DISTINCT_ROWS = """
-select 'main', floor(random() * 1000)::text,
-       (select jsonb_object_agg('field_' || f, md5(n || ' ' || f)) from generate_series(1, %s / 48) f)
-  from generate_series(1, %s) n
-"""
-"""Payloads of a given number of bytes. A codec would have too little work with `ROWS`, which are all alike."""
 BACKLOGS = [
     ("events", "redis", 0.25),
     ("events", "kafka", 0.25),
@@ -97,13 +88,13 @@ def main():
     report = Report("bridge", check=options.check)
     profile, release = options.profile, install(options.release) if options.release else TREE
 
-    def measured(measure, source, broker, codec=None, **settings):
+    def measured(measure, source, broker, **settings):
         sink = {"type": "redis-stream", "url": redis_url, "order": "key"}
         if broker == "sidekiq":
             sink = {"type": "sidekiq", "url": redis_url, "naming": "PascalCase"}
         elif broker == "kafka":
             client = brokers.proxied_client if profile.broker_s else brokers.client
-            sink = {"type": "kafka", "topic": brokers.new_topic(), "order": "key", "client": client | (codec or {})}
+            sink = {"type": "kafka", "topic": brokers.new_topic(), "order": "key", "client": client}
         redis.client().flushall()
         adopt = {source: ADOPTIONS[source] | {"sink": "main", **settings}} if source in ADOPTIONS else {}
         with deployed(postgres, {"main": sink}, profile, release, adopt, create_tables) as url, autocommit(url) as conn:
@@ -130,21 +121,10 @@ def main():
             measure = partial(Run.cpu_us_per_row, rows=options.rows)
             times = [measured(measure, "jobs", "sidekiq", **WITH_ATTRIBUTE) for _ in range(options.rounds)]
             report.add(name, statistics.median(times), "µs/job")
-        for size, rows in ((300, options.rows), (4000, options.rows // 4)):
-            if re.search(options.only, name := f"codec, {size} bytes"):
-                measure = partial(Run.backlog, rows=rows, distinct_bytes=size)
-                with_codec = partial(measured, measure, "events", "kafka")
-                pairs = [(with_codec(), with_codec(KAFKA_COMPRESSION)) for _ in range(options.rounds)]
-                add_pairs(report, name, "rows/s", ("lz4", "gzip"), pairs)
         compare("latency", "ms", lambda run: run.latency_ms(brokers.client), "events", "kafka", at_most=3.3)
         for source, broker, most in (("events", "redis", None), ("jobs", "sidekiq", 4.5)):
             compare("snapshot", "pages/row", Run.pages_per_row, source, broker, rounds=1, at_most=most)
     report.finish()
-
-
-def cpu_seconds(relay_name):
-    fields = Path(f"/proc/{relay_name.split(':')[1]}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def add_pairs(report, name, unit, ways, pairs, **bar):
@@ -176,12 +156,9 @@ class Run:
         text = random.randbytes(PAYLOAD_BYTES // 2 - 20).hex()
         self.conn.execute(f"insert into {TARGETS[self.source]} {ROWS}".encode(), [time.time(), text, rows])
 
-    def backlog(self, rows, distinct_bytes=None):
+    def backlog(self, rows):
         """Rows per second, from the commit of a backlog until all of it is delivered."""
-        if distinct_bytes:
-            self.conn.execute(f"insert into {TARGETS[self.source]} {DISTINCT_ROWS}".encode(), [distinct_bytes, rows])
-        else:
-            self.write(rows)
+        self.write(rows)
         started = time.perf_counter()
         for query in (LAST_WAITING[self.source], LAST_WAITING["outbox"]):
             wait_until(lambda query=query: not self.conn.execute(query).rowcount, timeout=600, interval=0.02)
@@ -190,9 +167,10 @@ class Run:
     def cpu_us_per_row(self, rows):
         """The relay's CPU time for a backlog, in microseconds per row."""
         ((relay_name,),) = self.conn.execute("select worker from relay.relays")
-        before = cpu_seconds(relay_name)
+        pid = relay_name.split(":")[1]
+        before = cpu_seconds(pid)
         self.backlog(rows)
-        return 1e6 * (cpu_seconds(relay_name) - before) / rows
+        return 1e6 * (cpu_seconds(pid) - before) / rows
 
     def latency_ms(self, client, rate=100, seconds=10):
         """The median time from the start of an insert until a Kafka consumer has its record."""

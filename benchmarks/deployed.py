@@ -1,6 +1,7 @@
 """A database and a running relay of any release, for benchmarks that compare releases or use a profile."""
 
 import json
+import os
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
@@ -30,6 +31,11 @@ def server(profile=LOCAL, version=DEFAULT_VERSION):
     """The URL of a new PostgreSQL."""
     with new_cluster(version) as cluster, cluster.run(**SERVER | profile.postgres):
         yield cluster.url()
+
+
+def cpu_seconds(pid):
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def sql(url, text):

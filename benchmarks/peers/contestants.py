@@ -218,7 +218,7 @@ class Bridge(RelayToKafka):
         answers = [
             *("--table", "events", "--kafka", "${KAFKA_SERVERS}", "--where", "published_at is null"),
             *("--done", "set published_at = now()", "--send", f"topic = '{self.name}', key = aggregate_id"),
-            *("--set", "sink.client.compression.type=${KAFKA_COMPRESSION}", "--set", "sink.client.compression.level="),
+            *("--set", "sink.client.compression.type=${KAFKA_COMPRESSION}"),
         ]
         run_quietly(*relay, "init", *answers, "--yes", RELAY_DATABASE_URL=self.url, **brokers)
         self.insert = INSERT_EVENTS

@@ -150,7 +150,7 @@ class SinkKeys(Frozen):
     """The largest message, counting its payload, headers and key. A larger one becomes dead.
 
     If it also exceeds `batch_bytes`, it is not even read, as that might exhaust the relay's memory. Brokers often allow
-    less: SQS and NATS 1 MiB, Kafka 1 MB, RabbitMQ 16 MiB. Redis allows 512 MiB.
+    less: Kafka, SQS and NATS 1 MiB, RabbitMQ 16 MiB. Redis allows 512 MiB.
     """
     linger: Annotated[quantities.Seconds, Field(le=60)] = 0.0
     """The minimum time between two claims of a worker, unless there is a backlog.

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 from typing import Any, Final
 
 from sinks.base import DELIVERED, Defer, Outcome, SinkUnavailable
 from sinks.kafka.batch_state import BatchLimits, BatchState, Wave
-from sinks.kafka.client import UNREPORTED, DeliveryReport, KafkaClient, KafkaRecord, Refused
+from sinks.kafka.client import LARGEST_RECORD_BYTES, UNREPORTED, DeliveryReport, KafkaClient, KafkaRecord, Refused
 from sinks.kafka.errors import ErrorClass, deferral, describe, error_class, log, outcome_alone, reject, too_large
 from sinks.kafka.topics import Admin, TopicCache
 from sinks.key_order import AFTER_FAILURE
@@ -44,10 +45,30 @@ class ReportClassifier:
         """The limits of one record batch under the current producer options. They follow any reduction of
         `batch.size`.
         """
-        max_bytes = min(int(self.options[name]) for name in ("batch.size", "message.max.bytes"))
+        max_bytes = int(self.options["batch.size"])
         max_messages = min(int(self.options[name]) for name in ("batch.num.messages", "queue.buffering.max.messages"))
         queue_bytes = int(self.options["queue.buffering.max.kbytes"]) * 1024
         return BatchLimits(max(1, min(max_bytes, queue_bytes) - BATCH_OVERHEAD_BYTES), max_messages)
+
+    def reject_oversized(self, state: BatchState) -> None:
+        """Reject each message whose record exceeds both `batch.size` and its topic's limit, if that limit can be read.
+
+        Kafka would refuse the record too, but only after an upload that may take longer than `send_timeout`.
+        """
+        if self.options["compression.type"] != "none":
+            return  # The limit applies to the compressed size.
+        batch_bytes = int(self.options["batch.size"])
+        if all(record.size <= batch_bytes for record in state.records if isinstance(record, KafkaRecord)):
+            return
+        # Read each limit anew, because an operator may have raised it in order to requeue the message.
+        limit_of = cache(self.topics.current_limit)
+        for position in state.outcomes.undecided():
+            record = state.record(position)
+            value_bytes = len(record.value or b"")
+            if value_bytes > batch_bytes and (limit := limit_of(record.topic)) and value_bytes > limit:
+                state.outcomes[position] = reject(
+                    record.size, f"topic {record.topic} takes {limit} (max.message.bytes)"
+                )
 
     def count_partitions(self, state: BatchState, client: KafkaClient) -> None:
         """Fetch the topic's partition count into `state.partitions`, if an ordered batch exceeds one record batch.
@@ -129,9 +150,11 @@ class ReportClassifier:
         """
         record = state.record(position)
         error = report.error if isinstance(report, Refused) else report
+        # librdkafka puts nothing else into the record batch of a record that fills it.
+        alone = alone or len(record.value or b"") >= int(self.options["batch.size"])
         match error_class(error):
             case ErrorClass.BAD_RECORD if isinstance(report, Refused):
-                limit = f"{self.options['message.max.bytes']} (message.max.bytes)"
+                limit = f"{self.options.get('message.max.bytes', LARGEST_RECORD_BYTES)} (message.max.bytes)"
                 return reject(record.size, f"this client takes {limit}")
             case ErrorClass.BAD_RECORD if alone:
                 max_bytes = self.topics.limit(record.topic)

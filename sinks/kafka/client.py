@@ -30,6 +30,10 @@ request, so a fixed limit would never see the response of a slow broker.
 """
 FINAL_FLUSH_S: Final = 1.0
 """Seconds to wait for the remaining delivery reports after a fatal producer error."""
+LARGEST_RECORD_BYTES: Final = 100_000_000
+"""The default of a producer's `message.max.bytes`, which leaves the limit to the topic. It is just below Kafka's
+`socket.request.max.bytes`, above which a broker disconnects. It would enlarge the fetches of a consumer.
+"""
 
 
 class KafkaRecord(NamedTuple):
@@ -95,7 +99,9 @@ class KafkaClient:
     """
 
     def __init__(self, options: Mapping[str, Any], *, alone: bool = False) -> None:
-        options = {**options, "batch.num.messages": 1} if alone else options
+        options = {"message.max.bytes": LARGEST_RECORD_BYTES, **options}
+        if alone:
+            options["batch.num.messages"] = 1
         self.fatal: Any | None = None
         """The fatal `KafkaError` that ended this producer, or None."""
         self.last_error: str | None = None

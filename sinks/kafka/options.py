@@ -39,6 +39,8 @@ ALIASES: Final = {
 
 LINGER_MS: Final = 5
 SHORTEST_TRANSACTION_MS: Final = 1000
+REQUEST_BYTES: Final = 1_000_000
+"""The size of a request that brokers accept with their default settings."""
 
 BROKER_OPTIONS: Final = {"bootstrap.servers", "test.mock.num.brokers"}
 """The librdkafka options that name the brokers; a sink needs one. `test.mock.num.brokers` starts in-process mocks."""
@@ -205,7 +207,12 @@ def producer_options(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
             raise BadClient({"oauth_cb": '"module:function" that names a function'})
         user_options["oauth_cb"] = TokenCallback(user_options["oauth_cb"], user_options.get("sasl.oauthbearer.config"))
     options = _defaults(config) | _iam_options(config.options.aws_iam_region) | user_options
+    if ".servicebus." in str(servers):
+        # Azure Event Hubs does not refuse a larger request. It disconnects, which would look like an outage.
+        options.setdefault("message.max.bytes", REQUEST_BYTES)
     _validate_with_librdkafka(options)
+    # Only a single record may exceed the usual size of a request, unless the user has raised that size.
+    options["batch.size"] = min(int(options["batch.size"]), int(options.get("message.max.bytes", REQUEST_BYTES)))
     return options
 
 
@@ -229,12 +236,12 @@ def _defaults(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
         "enable.idempotence": True,
         "acks": "all",
         "partitioner": "murmur2_random",
-        "compression.type": "lz4",
+        # KafkaJS reads only gzip without a plug-in, and gzip costs much throughput: see benchmarks/kafka_codecs.py.
+        "compression.type": "none",
         "linger.ms": LINGER_MS,
-        # These five are librdkafka's own defaults, repeated because the sink computes batch limits from them.
-        "batch.size": 1_000_000,
+        # These four are librdkafka's own defaults, repeated because the sink computes batch limits from them.
+        "batch.size": REQUEST_BYTES,
         "batch.num.messages": 10_000,
-        "message.max.bytes": 1_000_000,
         "queue.buffering.max.messages": 100_000,
         "queue.buffering.max.kbytes": 1_048_576,
         # The sink's own deadline comes first and purges all messages at once. librdkafka expires them one by one,

@@ -97,7 +97,8 @@ class KafkaSink(
         """The librdkafka options in effect: the sink's defaults, overridden by the user's `client`."""
         self._encoder = _encoder_of(config)
         # An encoded payload may be much smaller than its JSON.
-        self.largest = None if self._encoder else int(self.options["message.max.bytes"])
+        if "message.max.bytes" in self.options and self._encoder is None:
+            self.largest = int(self.options["message.max.bytes"])
         self._classifier = classifier = ReportClassifier(self.options)
         self._claims_topic = claims = config.options.claims_topic.replace("{sink}", config.name)
         self._sender = TransactionalSender(classifier, config.name, claims) if self.fenced else PlainSender(classifier)
@@ -365,6 +366,7 @@ class PlainSender:
         """
         if self._classifier.topics.defer_unavailable(state, self._client(alone=False)):
             self.close()
+        self._classifier.reject_oversized(state)
         if state.batch.receipts is not None and state.batch.receipts.ledger is not None:
             # A cut-over cannot roll back a record that librdkafka has queued, so detect an outage before producing.
             position = next(state.outcomes.undecided(), None)

@@ -278,6 +278,12 @@ class TopicCache:
             self._limits[topic] = None if options is None else int(options["max.message.bytes"])
         return self._limits[topic]
 
+    def current_limit(self, topic: str) -> int | None:
+        """As `limit`, but read a known limit again."""
+        if self._limits.get(topic) is not None:
+            del self._limits[topic]
+        return self.limit(topic)
+
     def _topic_errors(self, topics: list[str], deadline: Deadline) -> dict[str, Any]:
         errors: dict[str, Any] = {}
         for name, metadata in self._admin.describe(topics, deadline).items():

@@ -99,6 +99,7 @@ class TransactionalSender:
         self._history.decide_earlier(state)
         if state.batch.withdrawn:
             _reject_withdrawn(state)
+        self._classifier.reject_oversized(state)
         reason = "no answer in time"
         stall_count = 0
         commit_in_doubt: CommitInDoubt | None = None

@@ -72,7 +72,7 @@ def test_drizzle(tmp_path, database_url, kafka):
         compressible = f"""relay publish order.paid '{{"id": 44, "note": "{"x" * 5000}"}}'"""
         project.run(compressible, deliver)
         printed(consumer, "order=44")
-        project.run("sed -i 's/gzip/lz4/' relay.toml", compressible, deliver)
+        project.run("""sed -i 's/^client = {/& "compression.type" = "lz4",/' relay.toml""", compressible, deliver)
         printed(consumer, "LZ4 compression not implemented")
     project.run("npx drizzle-kit push --force")
     project.assert_schema_is_complete()

@@ -21,6 +21,7 @@ from confluent_kafka.admin import (
     AclOperation,
     AclPermissionType,
     AdminClient,
+    AlterConfigOpType,
     ConfigEntry,
     ConfigResource,
     NewTopic,
@@ -192,7 +193,10 @@ class KafkaCluster:
         return value
 
     def alter_topic(self, name: str, **config: str | int) -> None:
-        entries = [ConfigEntry(option.replace("_", "."), str(value)) for option, value in config.items()]
+        entries = [
+            ConfigEntry(option.replace("_", "."), str(value), incremental_operation=AlterConfigOpType.SET)
+            for option, value in config.items()
+        ]
         resource = ConfigResource(ResourceType.TOPIC, name, incremental_configs=entries)
         admin = self.admin()
         admin.incremental_alter_configs([resource])[resource].result(timeout=20)

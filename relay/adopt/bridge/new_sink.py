@@ -4,22 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from copy import deepcopy
-from typing import Any, Final
+from typing import Any
 
 from relay.adopt.bridge.draft import SINK_PREFIX
 from relay.config.registry import load_library
 from relay.errors import UsageError
-
-KAFKA_COMPRESSION: Final = {"compression.type": "gzip", "compression.level": 1}
-"""Every common client reads gzip. KafkaJS stops at the sink's default, lz4. The lowest level costs the least time."""
-
-
-def with_readable_codec(sink: Mapping[str, Any], answers: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of a new sink with a codec that its consumers can read, unless an answer names one."""
-    codec_settings = {f"{SINK_PREFIX}client.compression.{name}" for name in ("type", "codec")}
-    if sink["type"] != "kafka" or codec_settings & answers.keys():
-        return dict(sink)
-    return {**sink, "client": {**sink["client"], **KAFKA_COMPRESSION}}
 
 
 def sink_for_library(library: str, new_sink: Mapping[str, Any]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from relay.adopt.bridge.facts import DONE, ROWS, Fact
 from relay.adopt.bridge.install import OwnerNeeded, table_steps
 from relay.adopt.bridge.message_id import HASHED_SETTINGS, parse_message_id
 from relay.adopt.bridge.names import Names, choose_names, read_known_names
-from relay.adopt.bridge.new_sink import sink_for_library, with_answers, with_readable_codec
+from relay.adopt.bridge.new_sink import sink_for_library, with_answers
 from relay.adopt.bridge.poller_sql import without_outer_quotes
 from relay.adopt.bridge.request import Request
 from relay.adopt.bridge.service import read_all_owners
@@ -298,7 +298,7 @@ def _sink_keys(existing: Settings, request: Request) -> dict[str, Any]:
     if name is None:
         if not request.new_sink:
             raise UsageError("expected a destination: --sidekiq URL, --kafka HOST:PORT, or --sink NAME")
-        return with_readable_codec(request.new_sink, request.answers)
+        return dict(request.new_sink)
     if name not in existing.sinks:
         raise UsageError(f'--sink: expected a sink ({nearest(name, existing.sinks)}), got "{name}"')
     if any(setting.startswith(SINK_PREFIX) for setting in request.answers):

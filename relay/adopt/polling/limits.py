@@ -15,7 +15,7 @@ from sinks.base import Message, Unsendable, read_headers
 DEFAULT_MAX_BYTES: Final = {
     "sqs": 2**20,
     "sns": 2**20,
-    "kafka": 1_000_000,
+    "kafka": 1_040_000,  # A topic's default is 1,048,588, which includes the key and the headers.
     "rabbitmq": 2**24,
     "nats": 2**20,
     **dict.fromkeys(("redis-stream", "sidekiq", "celery", "bullmq"), 2**29),

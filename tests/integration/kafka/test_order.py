@@ -51,7 +51,7 @@ def test_nothing_passes_a_message_that_librdkafka_refuses(kafka: KafkaCluster) -
     topic = kafka.new_topic()
     messages = [message(number, key="stuck") for number in range(10)]
     messages[4] = messages[4]._replace(payload=None, body=os.urandom(2_000_000))
-    with opened(kafka.client, topic, ordered=True) as sink:
+    with opened(kafka.client, topic, ordered=True, message_max_bytes=1_000_000) as sink:
         outcomes = sink.send(batch(messages))
     assert isinstance(outcomes[4], Reject)
     assert delivered(messages, outcomes) == [str(one.message_id) for one in messages[:4]] == ids(kafka.read(topic))

@@ -11,9 +11,10 @@ import pytest
 from confluent_kafka.admin import AclOperation, ResourcePatternType, ResourceType
 
 from sinks.base import DELIVERED, Defer, Message, Outcome, Reject, Retry, SinkUnavailable
+from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch, message
 from tests.harness.clock import ENDLESS_S
-from tests.harness.kafka_sinks import ids, opened
+from tests.harness.kafka_sinks import assert_in_order, ids, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_cluster, new_name
 
@@ -28,8 +29,10 @@ def test_too_large_is_dead_at_once_and_alone(kafka: KafkaCluster, exactly_once: 
     messages = [message(number) for number in range(1, 21)]
     messages[6] = message(7, payload=None, body=os.urandom(150_000))  # the broker refuses it
     messages[11] = message(12, payload=None, body=os.urandom(2_000_000))  # librdkafka refuses it
-    messages[14] = message(15, payload=None, body=b"0" * 150_000)  # small once it is compressed
-    with opened(kafka.client, topic, exactly_once=exactly_once) as sink:
+    messages[14] = message(15, payload=None, body=b"0" * 1_100_000)  # small once it is compressed
+    with opened(
+        kafka.client, topic, exactly_once=exactly_once, compression_type="lz4", message_max_bytes=1_500_000
+    ) as sink:
         outcomes = sink.send(batch(messages, token=sink.new_token()))
         again = sink.send(batch([message(21)], token=sink.new_token()))
     broker, client = outcomes[6], outcomes[11]
@@ -38,11 +41,42 @@ def test_too_large_is_dead_at_once_and_alone(kafka: KafkaCluster, exactly_once: 
     assert "150" in broker.reason
     assert "takes 100000 (max.message.bytes)" in broker.reason
     assert "2000" in client.reason
-    assert "takes 1000000 (message.max.bytes)" in client.reason
+    assert "takes 1500000 (message.max.bytes)" in client.reason
     assert [outcome for number, outcome in enumerate(outcomes) if number not in {6, 11}] == [DELIVERED] * 18
     assert again == [DELIVERED]
     records = kafka.read(topic)
     assert len(records) == len(set(ids(records))) == 19
+
+
+@pytest.mark.parametrize("exactly_once", [False, True])
+@pytest.mark.parametrize("ordered", [False, True])
+@pytest.mark.parametrize("knows_limit", [False, True])
+def test_the_topic_decides_what_is_too_large(kafka, knows_limit, ordered, exactly_once):
+    topic = kafka.new_topic(max_message_bytes=2_500_000)
+    kafka.allow(topic, AclOperation.WRITE)
+    sizes = [10, 2_000_000, *[300_000] * 10, 3_000_000, 10, 10]
+    messages = [message(n, key="a", payload=None, body=os.urandom(size)) for n, size in enumerate(sizes)]
+    messages[-1] = messages[-1]._replace(key="b")
+    client = kafka.client if knows_limit else kafka.client_as("relay")
+    with transactions_allowed(kafka), opened(client, topic, ordered=ordered, exactly_once=exactly_once) as sink:
+        outcomes = sink.send(batch(messages, token=sink.new_token()))
+        assert sink.options["batch.size"] == 1_000_000
+    assert isinstance(outcomes[12], Reject)
+    assert outcomes[:12] + outcomes[13:] == [DELIVERED] * 12 + [AFTER_FAILURE if ordered else DELIVERED, DELIVERED]
+    sent = [one for one, outcome in zip(messages, outcomes, strict=True) if outcome == DELIVERED]
+    records = kafka.read(topic)
+    assert sorted(ids(records)) == sorted(str(one.message_id) for one in sent)
+    if ordered:
+        assert_in_order(records, sent)
+
+
+def test_a_raised_limit_applies_to_a_running_sink(kafka):
+    topic = kafka.new_topic()
+    large = [message(1, payload=None, body=bytes(2_000_000))]
+    with opened(kafka.client, topic) as sink:
+        assert isinstance(sink.send(batch(large))[0], Reject)
+        kafka.alter_topic(topic, max_message_bytes=8_000_000)
+        wait_until(lambda: sink.send(batch(large)) == [DELIVERED])
 
 
 def test_batches_that_a_topic_refuses_are_made_smaller(kafka: KafkaCluster) -> None:

@@ -33,8 +33,17 @@ def test_defaults_are_safe() -> None:
     assert found["enable.idempotence"] is True
     assert found["acks"] == "all"
     assert found["partitioner"] == "murmur2_random"
-    assert found["compression.type"] == "lz4"
+    assert found["compression.type"] == "none"
     assert 10_000 < found["message.timeout.ms"] < 20_000
+
+
+def test_only_a_stated_limit_lets_a_record_batch_grow() -> None:
+    assert options(batch_size=5_000_000)["batch.size"] == 1_000_000
+    assert options(batch_size=5_000_000, message_max_bytes=3_000_000)["batch.size"] == 3_000_000
+
+
+def test_event_hubs_gets_no_request_that_makes_it_disconnect() -> None:
+    assert options(bootstrap_servers="shop.servicebus.invalid:9093")["message.max.bytes"] == 1_000_000
 
 
 def test_the_user_s_own_win_under_any_name() -> None:

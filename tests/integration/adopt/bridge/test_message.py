@@ -46,14 +46,12 @@ def outbox(team, kafka):
     return Outbox(team, kafka)
 
 
-def test_only_a_new_sink_gets_a_codec(outbox, team):
+def test_a_new_sink_states_a_codec_only_on_request(outbox):
     outbox.create("payload jsonb not null")
     outbox.init("--set=sink.client.compression.codec=zstd")
     assert outbox.client().keys() == {"bootstrap.servers", "compression.codec"}
-    team.relay.configure(team.file.read_text().replace(', "compression.codec" = "zstd"', ""))
-    assert (outbox.init("--send=key = id")[0], list(outbox.client())) == (0, ["bootstrap.servers"])
     outbox.init("--force")
-    assert outbox.client()["compression.type"] == "gzip"
+    assert outbox.client().keys() == {"bootstrap.servers"}
 
 
 @pytest.mark.parametrize(
