@@ -1,4 +1,7 @@
-"""The working tree beside the last release: latency, backlogs and the cost of a write. `--cloud` uses that profile."""
+"""The working tree beside the last release: latency, backlogs and the cost of a write. `--cloud` uses that profile.
+
+Both have their default settings.
+"""
 
 import re
 import secrets
@@ -23,6 +26,8 @@ from tests.servers.redis import run_redis
 from tests.servers.sqs_stub import run_stub
 
 INSERT = "insert into relay.outbox (kind, key, payload) select %s, n::text, %s from generate_series(%s::integer, %s) n"
+INSERT_KEYLESS = INSERT.replace("n::text", "null")
+EMPTY = "alter table relay.outbox set (autovacuum_enabled = off); truncate relay.outbox"
 BACKLOG_BYTES = 60_000_000
 STEADY_S = 4
 WRITES = 10_000
@@ -46,7 +51,7 @@ def main():
         sqs = stack.enter_context(run_stub())
         sinks = {
             "redis": {"type": "redis-stream", "url": stack.enter_context(profile.to_broker(redis.url)), "maxlen": 5000},
-            "kafka": {"type": "kafka", "topic": cluster.new_topic(partitions=6), "order": "key", "client": client},
+            "kafka": {"type": "kafka", "topic": cluster.new_topic(partitions=6), "client": client},
             "http": {"type": "http", "url": f"{hooks}/hook"},
             "sqs": {
                 "type": "sqs",
@@ -74,14 +79,11 @@ def main():
         compare("p50 at 200 a second", "ms", latency, redis, 200)
         compare("a writer's server CPU", "µs a message", write_cpu_us, at_most=1.1)
         compare("commits of 32 writers", "a second", commits, at_least=0.9)
+        unit = "messages a second"
         for sink in sinks:
-            compare(
-                f"backlog to {sink}",
-                "messages a second",
-                backlog,
-                sink,
-                at_least=0.95,
-            )
+            compare(f"backlog to {sink}", unit, backlog, sink, INSERT)
+            compare(f"keyless backlog to {sink}", unit, backlog, sink, INSERT_KEYLESS, at_least=0.95)
+            compare(f"keyless backlog to {sink}, behind a writer", unit, behind_writer, sink, at_least=0.95)
     report.finish()
 
 
@@ -123,11 +125,25 @@ def commits(url, payload):
     return rate
 
 
-def backlog(url, payload, sink):
+def behind_writer(url, payload, sink):
+    """As `backlog`, while a transaction that has written a message stays open."""
+    sql(url, EMPTY)
+    with psycopg.connect(url) as writer:
+        writer.execute(INSERT_KEYLESS, [sink, payload, 1, 1])
+        rate = drain(url, payload, sink, INSERT_KEYLESS)
+        writer.rollback()
+    return rate
+
+
+def backlog(url, payload, sink, insert):
+    sql(url, EMPTY)
+    return drain(url, payload, sink, insert)
+
+
+def drain(url, payload, sink, insert):
     messages = BACKLOG_BYTES // len(payload) // (1 if sink in WHOLE_BATCHES else 20)
-    sql(url, "alter table relay.outbox set (autovacuum_enabled = off); truncate relay.outbox")
     with psycopg.connect(url, autocommit=True, options="-c enable_seqscan=off -c enable_bitmapscan=off") as conn:
-        conn.execute(INSERT, [sink, payload, 1, messages])
+        conn.execute(insert, [sink, payload, 1, messages])
         started = time.perf_counter()
         left = "select from relay.outbox where sink = %s and run_at is null order by shard desc, id desc limit 1"
         wait_until(lambda: not conn.execute(left, [sink]).rowcount, timeout=600, interval=0.02)

@@ -134,6 +134,12 @@ class Batch:
     withheld: frozenset[int] = frozenset()
     """Ids of messages that are in the claim but not in this batch. If the claim is lost, they too get its token as a
     prior token, so a fenced sink must record that it did not send them."""
+    in_doubt: set[int] = field(default_factory=set, compare=False)
+    """A sink without a fence adds the ids of the messages that the broker may have although it did not confirm them.
+
+    It is then too late to cancel these messages, and a cut-over's rollback does not return them. If the set is empty,
+    `SinkUnavailable(unknown=True)` puts the whole batch in doubt.
+    """
 
     def lost(self) -> bool:
         """Return True once another relay may own the messages. A sink that sends in several steps checks this before
@@ -220,6 +226,15 @@ class Sink(ABC, Generic[OptionsT_co]):
     def defaults(cls, options: Any) -> Mapping[str, Any]:
         """Return this sink's defaults for the settings that all sinks share, such as `batch_messages`."""
         return {}
+
+    @classmethod
+    def orders_by_default(cls, options: Any, client: Mapping[str, Any]) -> bool | None:
+        """Return whether the sink is ordered if its configuration omits `order`.
+
+        `relay apply` may run without the broker's secrets. `options` then lacks the settings that refer to them. Return
+        None if the answer depends on such a setting.
+        """
+        return False
 
     def fingerprint(self) -> str:
         """Return one line without secrets that identifies the broker and the naming of destinations.

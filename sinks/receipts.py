@@ -52,11 +52,7 @@ class Receipts:
     by_id: dict[int, Receipt] = field(default_factory=dict)
     """Receipts by `Message.id`. The relay ignores those of undelivered messages."""
     in_doubt: set[int] = field(default_factory=set)
-    """Ids of messages that the broker may have although it did not confirm them; a sink without a fence fills it in.
-
-    A cut-over's rollback does not return these messages to the native table. If the set is empty,
-    `SinkUnavailable(unknown=True)` puts the whole batch in doubt.
-    """
+    """The same set as `Batch.in_doubt`."""
 
 
 class Stored(NamedTuple):

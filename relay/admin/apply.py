@@ -18,6 +18,7 @@ from psycopg import Connection
 from relay.admin import audit, schedules
 from relay.admin.apply_plan import Difference, difference, stored_digest
 from relay.admin.consent import NO_CONSENT, Consent, Query, check_consent
+from relay.admin.conversion import converting
 from relay.admin.scope import Scope
 from relay.basics.statements import statement
 from relay.config.settings import UNROUTED, Settings
@@ -152,7 +153,8 @@ def apply(
 ) -> Difference:
     """Make the service's sinks, routes and schedules match `settings`, in one transaction. Return the changes.
 
-    It also begins the sink switches that the new routes need, and writes to the audit log.
+    It also begins the sink switches that the new routes need, and writes to the audit log. If a sink becomes ordered,
+    its messages are then moved to their shards.
 
     Args:
         on_notice: called with a line for the operator while a lock is not granted.
@@ -175,7 +177,8 @@ def apply(
     check_consent(database.query, changes, consent)
     check_no_stranded_messages(database.query, changes)
     work = partial(_apply, database, settings, may_remove, keep_history, unless_replaced, consent)
-    return retry_for_locks(work, database, on_notice)
+    with converting(database, changes.newly_ordered, on_notice):
+        return retry_for_locks(work, database, on_notice)
 
 
 def add_missing(database: Database, settings: Settings, sinks: Collection[str], on_notice: NoticeCallback) -> None:
@@ -290,7 +293,8 @@ def _apply(
         check_consent(query, changes, consent)
         if may_remove is not None and not changes.removed <= set(may_remove):
             raise RelayError("the database was changed meanwhile; nothing was applied: run it again")
-        if changes.switches or any(_can_strand_messages(change.old, change.new) for change in changes.sinks):
+        can_strand_messages = any(_can_strand_messages(change.old, change.new) for change in changes.sinks)
+        if changes.switches or changes.newly_ordered or can_strand_messages:
             conn.execute(statement("admin/apply/lock_writers"))
             check_no_stranded_messages(query, changes)
         for former_owner in set(changes.transfers.values()):
@@ -311,14 +315,14 @@ def _remember(conn: Connection[Any], changes: Difference) -> None:
 
 
 def _can_strand_messages(old: Any, new: Any) -> bool:
-    return old is not None and (new is None or new.shards != old.shards)
+    return old is not None and (new is None or old.shards not in (0, new.shards))
 
 
 def check_no_stranded_messages(query: Query, changes: Difference) -> None:
     """Check that `changes` leave no message without its sink, or in a wrong shard.
 
-    A sink may be removed only if it has no pending or dead messages. Its number of shards may change only if it has no
-    pending ones.
+    A sink may be removed only if it has no pending or dead messages. The number of an ordered sink's shards may change
+    only if it has no pending ones.
 
     Raises:
         ActionRequired: names each such sink, its number of messages, and the remedy.
@@ -341,12 +345,10 @@ def check_no_stranded_messages(query: Query, changes: Difference) -> None:
                 f'order = "key", shards = {old.shards}; add it, or end its order: relay reshard {old.name} 0'
             )
         elif new is not None and pending:
-            undo_hint = f"put shards = {old.shards} back" if old.shards else 'remove order = "key"'
-            ordering = f"in {counted(old.shards, 'shard')}" if old.shards else "without order"
             problems.append(
-                f'sink "{old.name}" has {counted(pending, "pending message")} {ordering}, '
+                f'sink "{old.name}" has {counted(pending, "pending message")} in {counted(old.shards, "shard")}, '
                 f"so it cannot have {new.shards} now: "
-                f"{undo_hint}, or run: relay reshard {old.name} {new.shards}"
+                f"put shards = {old.shards} back, or run: relay reshard {old.name} {new.shards}"
             )
     if problems:
         raise ActionRequired("nothing was applied: " + "; ".join(problems))

@@ -115,6 +115,11 @@ class Difference:
         return [(old, new) for old, new in self.sinks if old and retention_s(old) > retention_s(new)]
 
     @property
+    def newly_ordered(self) -> list[SinkRow]:
+        """The new rows of the sinks that were unordered, and become ordered."""
+        return [new for old, new in self.sinks if old and new and new.shards and not old.shards]
+
+    @property
     def replaced(self) -> list[RouteRow]:
         """The routes that the database had before."""
         new_routes = {new for _, new in self.routes}
@@ -174,7 +179,8 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     lacks_sinks = bool(all_sinks or service) and not settings.sinks
     if lacks_sinks and not (has_services and _retires_service(settings)):
         raise UsageError("expected sinks in the configuration, got none: is it the right file, and where it should be?")
-    sinks = [_sink_row(sink, service) for sink in settings.sinks.values()]
+    stored_shards = {sink.name: sink.shards for sink in all_sinks}
+    sinks = [_sink_row(sink, service, stored_shards.get(sink.name, 0)) for sink in settings.sinks.values()]
     routes = [RouteRow(route.kind, route.sink, *route.share) for route in settings.routes]
     schedules = [ScheduleRow.of(name, schedule, service) for name, schedule in settings.schedules.items()]
     digest = _digest(service, sinks, routes, schedules)
@@ -214,7 +220,9 @@ def _retires_service(settings: Settings) -> bool:
     return settings.sources.at("sinks") == {} and not (settings.schedules or settings.sources.at("adopt"))
 
 
-def _sink_row(sink: SinkSettings, service: str | None) -> SinkRow:
+def _sink_row(sink: SinkSettings, service: str | None, stored_shards: int) -> SinkRow:
+    if not sink.is_order_certain:
+        sink = sink.with_stored_order(stored_shards)
     return SinkRow(
         sink.name,
         sink.shards,

@@ -198,6 +198,8 @@ def _differences(
         else:
             names = {"hi": "share", "hand_over": "schedule", "ordering_key": "key"}
             fields = {names.get(name, name) for name in row._fields if getattr(old, name) != getattr(new, name)}
+            if isinstance(row, SinkRow) and bool(old.shards) != bool(new.shards):
+                fields = fields - {"shards"} | {"order"}
             if isinstance(row, SinkRow) and may_omit:
                 fields &= settings.sources.at("sinks", row.name).keys()
             has_longer_history = "history" in fields and retention_s(old) > retention_s(new)

@@ -118,9 +118,8 @@ def move(database: Database, sink: str) -> Iterator[tuple[int, int]]:
     the messages of its stuck keys.
     """
     for table, statement_name in TABLES.items():
-        for first_page in range(0, _pages(database, table), PAGES):
-            params = {"sink": sink, "first": f"({first_page},0)", "past": f"({first_page + PAGES},0)"}
-            yield PAGES, database.run(statement(statement_name), params)
+        for page_range in page_ranges(database, table):
+            yield PAGES, database.run(statement(statement_name), {"sink": sink, **page_range})
     # If the sink becomes unordered, the messages of its stuck keys become ready.
     while database.run(statement("admin/reshard/move_waiting"), {"sink": sink, "messages": MESSAGES}):
         yield 0, 0
@@ -138,6 +137,12 @@ def finish(database: Database, sink: str, shards: int) -> bool:
     if not ended and not misplaced:
         raise ActionRequired(f'sink "{sink}" is being resharded by somebody else, or was: see relay status')
     return bool(ended)
+
+
+def page_ranges(database: Database, table: str) -> Iterator[dict[str, str]]:
+    """Yield the parameters `first` and `past` for each range of `PAGES` pages that the table has now."""
+    for first_page in range(0, _pages(database, table), PAGES):
+        yield {"first": f"({first_page},0)", "past": f"({first_page + PAGES},0)"}
 
 
 def _pages(database: Database, table: str) -> int:

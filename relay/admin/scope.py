@@ -30,7 +30,7 @@ class Scope:
     @classmethod
     def of(cls, database: Database, settings: BaseSettings) -> Self:
         """Return the scope of a configuration. One that has only the database's URL checks all services."""
-        return cls.of_service(database, settings.service) if settings.service or settings.shards else cls()
+        return cls.of_service(database, settings.service) if settings.service or settings.sink_names else cls()
 
     @classmethod
     def of_service(cls, database: Database, service: str | None) -> Self:

@@ -221,7 +221,7 @@ def open_storages(settings: BaseSettings, sink: str | None) -> Iterator[dict[str
     Raises:
         ConfigError, UsageError: a sink's `large_payloads` settings are invalid or unusable.
     """
-    names = [name for name in settings.shards if settings.sources.at("sinks", name, "large_payloads")]
+    names = [name for name in settings.sink_names if settings.sources.at("sinks", name, "large_payloads")]
     with ExitStack() as stack:
         selected_sinks = (name for name in names if sink in (None, name))
         yield {name: stack.enter_context(closing(_storage(settings, name))) for name in selected_sinks}

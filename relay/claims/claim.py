@@ -95,6 +95,11 @@ class Row(NamedTuple):
         return len(self.payload or b"") + len(self.body or b"") + headers + key
 
     @property
+    def is_tick(self) -> bool:
+        """True if a schedule wrote the message. The headers are not parsed, as they may be why the message dies."""
+        return b'"relay.tick": ' in (self.headers or b"")
+
+    @property
     def bypasses_outage(self) -> bool:
         """True if the message is sent even to an unavailable destination: it is a probe, or a stuck key's retry."""
         if self.destination is None:
@@ -160,6 +165,8 @@ class ClaimResult(NamedTuple):
     """The watermarks from which the shards were read."""
     shares: NextShares | None = None
     """The shares of priorities and groups after this claim, if the sink's limiter has to store them."""
+    is_void: bool = False
+    """True if the claim was ended at once, because a writer that its watermarks had passed has committed."""
 
     @property
     def has_scanned(self) -> bool:
@@ -245,6 +252,8 @@ class Claim:
     """
     receipts: Receipts | None = None
     """The sink's receipts, for the ledger and the history; None if neither is kept."""
+    in_doubt: set[int] = field(default_factory=set)
+    """The ids of the messages that an unfenced sink has sent with an unknown outcome."""
     shares: NextShares | None = None
     """The state of priority and fairness that the limiter checks and stores before this claim is sent. None if the sink
     has no rate or window, or if no priorities or groups competed for the claim.

@@ -21,7 +21,7 @@ class CommitHorizon(Generic[Mark]):
 
     def __init__(self, first_mark: Mark) -> None:
         self.next = first_mark
-        self._writers: set[str] = set()
+        self.writers: set[str] = set()
         """The transactions that were writing when `next` was read, and still are."""
 
     def saw(self, mark: Mark, writers: Collection[str]) -> Mark | None:
@@ -31,8 +31,8 @@ class CommitHorizon(Generic[Mark]):
         The caller's next statement sees all rows before the returned horizon. Writers are recognized by their locks,
         and a transaction releases its locks only after its commit is visible.
         """
-        self._writers.intersection_update(writers)
-        if self._writers:
+        self.writers.intersection_update(writers)
+        if self.writers:
             return None
-        passed_mark, self.next, self._writers = self.next, mark, set(writers)
+        passed_mark, self.next, self.writers = self.next, mark, set(writers)
         return passed_mark if writers else mark

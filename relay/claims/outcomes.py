@@ -162,6 +162,7 @@ def batch_of(
         cancellation,
         claim.receipts,
         withheld_ids,
+        claim.in_doubt,
     )
 
 

@@ -72,7 +72,7 @@ class SharedState:
         self.classifier = FailureClassifier()
         self.start_hint = StartHint()
         """The start of the next scan in an unordered sink."""
-        self.watermarks = Watermarks(settings.name, settings.shards or 1)
+        self.watermarks = Watermarks(settings.name, settings.shards)
         """The start of each shard's next read. In an unordered sink, the start of its full scans."""
         self.mismatch: UnfitSchema | None = None
         """Set while no worker may claim, because the schema would refuse its settle."""
@@ -271,9 +271,9 @@ class Queue(ABC):
         """
         if claim.unread_bytes is not None or any("adopted_from" in message.headers for message in claim.messages):
             rows = self._database.query(statement("claims/claims/ledger_name"))
-            claim.receipts = Receipts(rows[0][0]) if rows else None
+            claim.receipts = Receipts(rows[0][0], in_doubt=claim.in_doubt) if rows else None
         if self._has_history and claim.receipts is None:
-            claim.receipts = Receipts(None)
+            claim.receipts = Receipts(None, in_doubt=claim.in_doubt)
 
     def read(self, claim: Claim, max_bytes: int) -> None:
         """Fetch the data of the claim's only message, which was claimed without it. A message of more than `max_bytes`
@@ -536,12 +536,8 @@ def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered_rows: S
 
 
 def _write_in_doubt(conn: psycopg.Connection[Any], claim: Claim, delivered_rows: Sequence[Row]) -> None:
-    """During a cut-over, store the claim's token with the messages in doubt, so that a rollback does not return them to
-    the source table.
-    """
-    if claim.receipts is None or claim.receipts.ledger is None:
-        return
-    in_doubt = claim.receipts.in_doubt.difference(_ids(delivered_rows))
+    """Store the claim's token with the messages in doubt, so that they are not cancelled or rolled back as unsent."""
+    in_doubt = claim.in_doubt.difference(_ids(delivered_rows))
     if rows := [row for row in claim.rows if row.id in in_doubt and not row.prior_tokens]:
         _release(conn, claim, rows, unknown=True)
 

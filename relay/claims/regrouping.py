@@ -32,18 +32,18 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         new_claim.sources = [*new_claim.sources, _describe_move(claim, is_moved)]
         new_claim.waiting += claim.waiting
         new_claim.has_stuck_key |= claim.has_stuck_key
+        new_claim.in_doubt |= claim.in_doubt.intersection(ids)
         new_claim.unsent |= {row_id: reason for row_id, reason in claim.unsent.items() if row_id in ids}
         new_claim.switch_wait_reasons = {**new_claim.switch_wait_reasons, **claim.switch_wait_reasons}
         # The new claim collects receipts if any part does, and uses the first ledger that it finds.
         if claim.receipts is not None and not (new_claim.receipts and new_claim.receipts.ledger):
-            new_claim.receipts = Receipts(claim.receipts.ledger)
+            new_claim.receipts = Receipts(claim.receipts.ledger, in_doubt=new_claim.in_doubt)
     for claim, ids in parts:
         receipts = claim.receipts
         if new_claim.receipts is not None and receipts is not None:
             new_claim.receipts.by_id.update(
                 {row_id: receipts.by_id[row_id] for row_id in ids if row_id in receipts.by_id}
             )
-            new_claim.receipts.in_doubt.update(row_id for row_id in ids if row_id in receipts.in_doubt)
     new_claim.rows.sort(key=attrgetter("id"))
     new_claim.messages.sort(key=attrgetter("id"))
     new_claim.size = payload_bytes(new_claim.rows)

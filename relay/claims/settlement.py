@@ -221,7 +221,7 @@ class _SettlementBuilder:
         self.settlement.dead.append(FailedRow(row, outcome.reason, traced=outcome))
         if key is None:
             return
-        if self._settings.after_dead == "block" and not row.expired:
+        if self._settings.after_dead == "block" and not (row.expired or row.is_tick):
             self._add_stuck_key(row, key, outcome.reason, blocked=True)
         else:
             # The sink did not send the key's later messages. They stay ready for the next claim.

@@ -17,7 +17,8 @@ import json
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any
+from functools import partial
+from typing import Any, LiteralString
 from uuid import UUID
 
 import psycopg
@@ -25,6 +26,7 @@ import psycopg
 from relay.basics.statements import statement
 from relay.claims.claim import Claim, ClaimResult, payload_bytes
 from relay.claims.ctid import Ids
+from relay.claims.delivered import NO_SETTLE
 from relay.claims.outages.searches import SearchHit
 from relay.claims.priority.chooser import MAX_CHOICES
 from relay.claims.priority.overtaking import Overtaking
@@ -167,6 +169,11 @@ class ShardQueue(Queue):
         result = self._claim_shards(
             "claims/claims/claim_shards", snapshot, settle | params | _sharing_params(shared_claims)
         )
+        if result.is_void and result.has_scanned:
+            # No sink has seen the token, so it can be used again.
+            new_result = self._claim_oldest(limit, token, NO_SETTLE, delivered_claim)
+            new_result.info["settled"] = result.info["settled"]
+            return new_result
         has_left_shards = self._shards_per_claim < self._settings.shards and bool(running_claims and result.rows)
         rows_by_shard = Counter([row.shard for row in result.rows])
         full_shards = sum(count >= result.info["each"] for count in rows_by_shard.values())
@@ -197,7 +204,12 @@ class ShardQueue(Queue):
         watermarks = {"watermarks": Ids(snapshot.after), "watermarks_of": snapshot.server}
         result = self._call(name, watermarks | params, conn)
         self._watermarks.check(snapshot, result.info["server"], result.info["last_id"])
-        return result
+        query = self._database.query if conn is None else partial(_query, conn)
+        if self._watermarks.confirm_passed_writers(query, snapshot):
+            return result
+        # The claim may have missed earlier messages of its keys.
+        query(statement("claims/settle/end_claim"), {"token": params["token"]})
+        return result._replace(rows=[], is_void=True)
 
     def _claim_of(self, result: ClaimResult, token: UUID) -> Claim:
         claim = super()._claim_of(result, token)
@@ -232,6 +244,11 @@ def share(shards: int, workers: int) -> int:
     Of 64 shards, one worker takes 16, each of four workers 8, and each of sixteen 2.
     """
     return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))
+
+
+def _query(conn: psycopg.Connection[Any], sql: LiteralString, params: dict[str, Any]) -> list[tuple[Any, ...]]:
+    cursor = conn.execute(sql, params, binary=True)
+    return [] if cursor.rownumber is None else cursor.fetchall()
 
 
 def _sharing_params(claims: Mapping[UUID, Sequence[_IdAndKey]]) -> dict[str, Any]:

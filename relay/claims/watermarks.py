@@ -5,6 +5,11 @@ of the index reads all of them. So each shard has a watermark: an id up to which
 appear below the watermark afterwards, because later messages of its key would overtake it. So watermarks stay at or
 below the commit horizon. A message that comes back under an old id is found as `sink_bounds.py` describes.
 
+A long transaction that has written to the outbox would hold the commit horizon back, and every claim would then scan
+all messages delivered since. So an ordered sink's horizon *passes* such a writer. After each claim, the worker
+checks that the passed writers still run. If one has ended, the claim is void, and the watermarks go back to where they
+were when that writer was passed.
+
 After a restart or a failover, the server may reuse ids, and has other names for prepared transactions. So the
 watermarks are reset with each new connection, and when the server's start time changes: a pooler (PAUSE, RESUME) can
 move a connection to another server.
@@ -14,8 +19,8 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Mapping
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, LiteralString, NamedTuple
 from weakref import WeakKeyDictionary
 
 from relay.basics.statements import statement
@@ -30,8 +35,12 @@ SCAN_INTERVAL_S = 1.0
 this process advance the watermarks at once.
 """
 FULL_SCAN_INTERVAL_S = 60.0
+LONG_WRITER_S = 0.5
+"""Seconds for which writers may hold the commit horizon back before it passes them."""
 MAX_TIME_SHARE = 0.1
 """The largest fraction of the time that advancing the watermarks may take."""
+
+Query = Callable[[LiteralString, dict[str, Any]], list[tuple[Any, ...]]]
 
 
 class Snapshot(NamedTuple):
@@ -45,6 +54,8 @@ class Snapshot(NamedTuple):
     """The number of resets before this snapshot."""
     server: float = 0.0
     """The start time of the server that these ids come from, in seconds since 1970; 0 until the server is known."""
+    passed_writers: Mapping[int, int] = {}
+    """The running transactions that `commit_horizon` ignores. Each id maps to the horizon before it was passed."""
 
     def raised(self, read_from: Snapshot, last_ids: Mapping[int, int]) -> Snapshot:
         """Return a copy in which each shard's watermark is raised to its last delivered id in `last_ids`.
@@ -62,10 +73,20 @@ class Snapshot(NamedTuple):
                 watermarks[shard] = max(watermarks[shard], min(message_id, read_from.commit_horizon))
         return self._replace(after=tuple(watermarks))
 
+    def before_writers(self, xids: Collection[int]) -> Snapshot:
+        """Return a snapshot from which reads find the messages of these passed writers."""
+        horizons = [horizon for xid, horizon in self.passed_writers.items() if xid in xids]
+        if not horizons:
+            return self
+        horizon = min(horizons)
+        watermarks = tuple(min(watermark, horizon) for watermark in self.after)
+        still_passed = {xid: earlier for xid, earlier in self.passed_writers.items() if earlier < horizon}
+        return Snapshot(watermarks, horizon, self.generation + 1, self.server, still_passed)
+
 
 class Watermarks:
     """For each shard of an ordered sink, the id after which claims start to read. The sink's workers in this process
-    share one instance.
+    share one instance. `shards` is 0 for an unordered sink, which has one watermark and passes no writers.
 
     Raises:
         DatabaseUnavailable: from `advance`.
@@ -73,7 +94,9 @@ class Watermarks:
     """
 
     def __init__(self, sink: str, shards: int) -> None:
-        self.snapshot = Snapshot((0,) * shards, 0, 0)
+        self.snapshot = Snapshot((0,) * (shards or 1), 0, 0)
+        self._passes_writers = shards > 0
+        self._horizon_moved_at = time.monotonic()
         self._sink = sink
         self._snapshot_lock = threading.Lock()
         """The lock for replacing `snapshot`. Readers need none."""
@@ -121,6 +144,19 @@ class Watermarks:
             self.forget()
         return claim_snapshot.generation == self.snapshot.generation or not any(claim_snapshot.after)
 
+    def confirm_passed_writers(self, query: Query, read_from: Snapshot) -> bool:
+        """Return whether a read that has started from `read_from` cannot have missed the messages of a passed writer.
+
+        If such a writer has ended, lower the watermarks below its messages. Raises as `Database.query` does.
+        """
+        if not read_from.passed_writers:
+            return True
+        running_xids = {xid for (xid,) in query(statement("claims/claims/running_xids"), {})}
+        ended_xids = read_from.passed_writers.keys() - running_xids
+        with self._snapshot_lock:
+            self.snapshot = self.snapshot.before_writers(ended_xids)
+        return not ended_xids
+
     def follow(self, database: Database) -> None:
         """Connect, and reset all watermarks to 0 if the connection is new. Raises as `Database.connection` does."""
         database.connection()
@@ -146,15 +182,19 @@ class Watermarks:
         last_id, server = database.query(statement("claims/claims/last_id"))[0]
         self.follow(database)
         self.note_server(server)
-        generation = self.snapshot.generation
+        self.confirm_passed_writers(database.query, self.snapshot)
+        snapshot = self.snapshot
+        generation = snapshot.generation
         if generation != self._generation:
-            self._horizon = CommitHorizon(0)
+            self._horizon = CommitHorizon(snapshot.commit_horizon)
             self._generation = generation
+            self._horizon_moved_at = now
         if last_id < max(self.snapshot.commit_horizon, self._horizon.next):
             self.forget()
             return
-        writers = {row[0] for row in database.query(statement("claims/claims/writers"), {"tables": ["relay.outbox"]})}
+        writers = self._awaited_writers(database, snapshot, now)
         if (commit_horizon := self._horizon.saw(last_id, writers)) is not None:
+            self._horizon_moved_at = now
             if now >= min(self._scan_at, self._full_scan_at):
                 self._scan(database, commit_horizon, generation, now)
             else:
@@ -164,6 +204,23 @@ class Watermarks:
         took_s = time.monotonic() - now
         longest_s = took_s + LONGEST_PAUSE_S
         self._advance_at = now + period_s(took_s, MAX_TIME_SHARE, shortest_s=ADVANCE_INTERVAL_S, longest_s=longest_s)
+
+    def _awaited_writers(self, database: Database, snapshot: Snapshot, now: float) -> set[str]:
+        """Return the open writers that the commit horizon must wait for. Pass those that have held it back for long."""
+        params = {"tables": ["relay.outbox"]}
+        has_long_writers = bool(self._horizon.writers) and now - self._horizon_moved_at >= LONG_WRITER_S
+        is_held_back = self._passes_writers and has_long_writers
+        if not (is_held_back or snapshot.passed_writers):
+            return {writer for writer, _ in database.query(statement("claims/claims/writers"), params)}
+        xids = dict(database.query(statement("claims/claims/writer_xids"), params))
+        passed_writers = dict(snapshot.passed_writers)
+        if is_held_back:
+            long_xids = [xid for writer, xid in xids.items() if xid and writer in self._horizon.writers]
+            passed_writers = dict.fromkeys(long_xids, snapshot.commit_horizon) | passed_writers
+            with self._snapshot_lock:
+                if self.snapshot.generation == snapshot.generation:
+                    self.snapshot = self.snapshot._replace(passed_writers=passed_writers)
+        return {writer for writer, xid in xids.items() if xid not in passed_writers}
 
     def _set_commit_horizon(self, commit_horizon: int, generation: int) -> None:
         """Set the commit horizon, unless the watermarks were reset meanwhile."""

@@ -121,6 +121,7 @@ def apply(
             warn_of_missing_steps(options, database)
         _warn_of_connections(database, settings)
         _warn_of_missing_units(changes, settings)
+        _warn_of_unknown_order(settings)
         losses = apply_admin.history_losses(database, changes)
         kept_sinks = [loss.sink for loss in losses if keep_history and loss.kept != 0]
         if kept_sinks:
@@ -231,6 +232,15 @@ def _warn_of_connections(database: Database, settings: Settings) -> None:
 
     if (warning := crowding(database, settings)) is not None:
         print_notice(f"Warning: {warning}: lower database.pool_size, or run fewer relays")
+
+
+def _warn_of_unknown_order(settings: Settings) -> None:
+    for name, sink in settings.sinks.items():
+        if not sink.is_order_certain:
+            print_notice(
+                f'Warning: sink "{name}" is not made ordered, because that depends on a variable that is not set here. '
+                'Set the variable, or state order = "key" or "none"'
+            )
 
 
 def _warn_of_jobs(settings: Settings) -> None:

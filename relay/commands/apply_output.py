@@ -90,8 +90,8 @@ def show(
     for old, new in changes.sinks:
         if not dry_run and old and new and bool(old.shards) != bool(new.shards):
             print_notice(
-                f'the order of sink "{new.name}" {"begins" if new.shards else "ends"}: relays with the same order in '
-                "their configuration switch within seconds, others stop serving it"
+                f'the order of sink "{new.name}" {"begins" if new.shards else "ends"}: relays switch within seconds, '
+                "unless their configuration states the other order"
             )
     if rerouted:
         click.echo(f"routed {counted(rerouted, 'message')} that had no route until now")

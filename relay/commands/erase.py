@@ -80,7 +80,7 @@ def erase(
         unconfigured_sinks = [
             sink_name
             for sink_name in applied_sinks(database)
-            if sink_name not in settings.shards and sink in (None, sink_name)
+            if sink_name not in settings.sink_names and sink in (None, sink_name)
         ]
         result = erase_admin.Erasure(payloads=payloads)
         if dry_run or not yes:

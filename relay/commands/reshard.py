@@ -33,10 +33,11 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
 
     Writers continue, but deliveries to this sink pause. If the command is interrupted, run it again.
 
-    Afterwards, put the same number into the configuration. Running relays continue by themselves, unless the sink
-    changes between ordered and unordered: then they need the new configuration first.
+    Afterwards, put the same number into the configuration. Running relays continue by themselves, unless their
+    configuration states the other order.
     """
     from relay.admin import reshard as resharding
+    from relay.config.load import reload_stored
 
     with database_of(options, "relay reshard", timeout=SCAN_TIMEOUT_S) as (database, settings):
         sink_counts = resharding.shards_and_messages(database, sink)
@@ -55,15 +56,12 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
             f'sink "{sink}" has {_shards_text(shards)}; it had {_shards_text(old_shards)}; '
             f"moved {counted(moved, 'message')}"
         )
-    if settings.shards.get(sink) != shards:
+    configured = reload_stored(settings)[0].sinks.get(sink)
+    if configured is None or configured.shards != shards:
         line = f'order = "key", shards = {shards}' if shards else 'order = "none"'
         print_notice(f"now update the configuration: [sinks.{sink}] {line}")
-    was_ordered = old_shards != 0
-    is_ordered = shards != 0
-    if was_ordered != is_ordered:
-        print_notice(
-            "relays serve the sink once their configuration matches: change it, then send them SIGHUP or restart them"
-        )
+    if bool(old_shards) != bool(shards):
+        print_notice("relays that state the other order do not serve the sink: change that, then send them SIGHUP")
 
 
 def _reshard(database: Database, sink: str, shards: int) -> tuple[int, int]:

@@ -36,7 +36,7 @@ def sinks(options: Globals, as_json: bool) -> None:
         print_table(titles, [_row(sink, _type(settings, sink.name)) for sink in applied_sinks])
     else:
         click.echo("no sinks")
-    if unapplied_names := sorted(settings.shards.keys() - {sink.name for sink in applied_sinks}):
+    if unapplied_names := sorted(set(settings.sink_names) - {sink.name for sink in applied_sinks}):
         print_notice(f"configured, but not in the database until relay apply: {', '.join(unapplied_names)}")
 
 

@@ -66,8 +66,8 @@ def run(
     setup = apply_variables(options, set_up_table, has_consent=setup)
     base = options.base(warn=False)  # The service logs the warnings.
     for sink in sinks:
-        if sink not in base.shards:
-            raise UsageError(f'--sink: expected a configured sink ({nearest(sink, base.shards)}), got "{sink}"')
+        if sink not in base.sink_names:
+            raise UsageError(f'--sink: expected a configured sink ({nearest(sink, base.sink_names)}), got "{sink}"')
     grace_s = _seconds("--grace", grace)
     timeout_s = _seconds("--stop-timeout", stop_timeout)
     processes = base.run.processes if processes is None else processes

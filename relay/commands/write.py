@@ -140,7 +140,7 @@ def _warn_of_unknown(database: Database, settings: BaseSettings, sinks: str | No
         sink_names = applied_sinks(database)
         origin = "applied"
     except ActionRequired:  # This role lacks the privilege to read the sinks.
-        sink_names = list(settings.shards)
+        sink_names = list(settings.sink_names)
         origin = "configured here"
     for name in filter(None, sinks.split(",")):
         if name not in sink_names:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
-from typing import Any, cast
+from typing import cast
 
 from relay.config.interpolation import parsed_or_text
 from relay.config.key_paths import find, nearest
-from relay.config.settings import SinkKeys, SinkSettings
+from relay.config.settings import SinkSettings
 from relay.config.sources import Sources
 from relay.config.validation import build
 from sinks.base import BadOption
@@ -29,31 +29,10 @@ def is_consumed(sources: Sources, name: str) -> bool:
     return any(source_name(sources, other) == name for other in sources.at("sinks") or ())
 
 
-def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
-    """Return the key `consume` of each ordered sink that consumes the sink `name`, by the consumer's name.
-
-    Nothing else of those sinks is read, because a relay that only writes to the broker may lack their code and secrets.
-    """
-    consumers = {}
-    for consumer in sources.at("sinks") or ():
-        if source_name(sources, consumer) == name:
-            scratch = sources.copy()
-            path = ("sinks", consumer)
-            for key in ("order", "consume"):
-                scratch.resolve((*path, key), needed=False)
-            keys = build(scratch, SinkKeys, path, only=("type", "order"))
-            if keys is None or keys.order != "key":
-                continue
-            if consume := build(scratch, Consume, (*path, "consume")):
-                consumers[consumer] = consume
-    return consumers
-
-
-def raw_sink_settings(sources: Sources, name: str) -> Any:
-    """Return all raw values on which a sink's settings depend. Callers compare the results to detect a change."""
-    sink = sources.expanded("sinks", name)
-    source = sources.expanded("sinks", source_name(sources, name) or "")
-    return sink, source, is_consumed(sources, name), ordered_consumers(sources, name)
+def is_routed_to(sources: Sources, name: str) -> bool:
+    """Return whether a route of this configuration leads to the sink `name`."""
+    routes = sources.expanded("routes") if sources.at("routes") else ()
+    return any(isinstance(route, dict) and route.get("sink") == name for route in routes)
 
 
 def open_source(sink: SinkSettings) -> Source:
@@ -146,9 +125,7 @@ def _check_consumer(sink: SinkSettings, source: SinkSettings, sources: Sources, 
         raise BadOption("rate", f'no rate beside consume, as it would limit only retries: give it to "{source.name}"')
     if source.large_payloads is not None:
         raise BadOption("consume", "a sink without large_payloads: a local sink does not fetch them")
-    routes = sources.expanded("routes") if sources.at("routes") else ()
-    is_written = any(isinstance(route, dict) and route.get("sink") == source.name for route in routes)
-    if sink.ordered and is_written and not source.ordered:
+    if sink.ordered and is_routed_to(sources, source.name) and not source.ordered:
         raise BadOption("order", f'"key" only if sink "{source.name}" has it too, or the broker gets no order to keep')
     if makes_source:
         open_source(sink)

@@ -19,12 +19,13 @@ from typing import Any, Final
 from pydantic import BaseModel, ConfigDict, Field
 
 from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption, warn_of_ineffective_ahead
-from relay.config.consume import is_consumed, ordered_consumers, with_source
+from relay.config.consume import is_consumed, with_source
 from relay.config.dashboard import DashboardSettings, read_dashboard
 from relay.config.env import ROUTES_FORM
 from relay.config.http import HttpSettings
 from relay.config.interpolation import unquoted
 from relay.config.key_paths import nearest
+from relay.config.ordering import ignored_order_keys, order_fields
 from relay.config.rate_limits import window_problems
 from relay.config.registry import GROUP, installed, load_sink
 from relay.config.schedule_checks import objections
@@ -96,7 +97,7 @@ def load(
         ConfigError: lists every problem.
     """
     sources, fields = _read_base(config, env)
-    fields["sinks"] = {name: _read_sink(sources, name, brokers=brokers, stored=stored) for name in fields["shards"]}
+    fields["sinks"] = {name: _read_sink(sources, name, brokers=brokers, stored=stored) for name in fields["sink_names"]}
     sources.resolve(("routes",))
     fields["routes"] = [_read_route(sources, index) for index in range(len(sources.at("routes") or ()))]
     fields["schedules"] = {name: read_schedule(sources, name) for name in sources.at("schedules") or ()}
@@ -137,7 +138,7 @@ def load_usable(config: Path | None, env: Mapping[str, str]) -> Settings:
 
 
 def load_base(config: Path | None, env: Mapping[str, str]) -> BaseSettings:
-    """Load `[database]`, `[run]`, `[log]`, `[http]` and each sink's shard count, for a command that needs no broker.
+    """Load `[database]`, `[run]`, `[log]`, `[http]` and the sinks' names, for a command that needs no broker.
 
     `config` is the file; None means `RELAY_CONFIG`, or else `./relay.toml`. `env` is the environment.
 
@@ -207,8 +208,7 @@ def _read_base(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, di
     for section, model in sections.items():
         sources.resolve((section,))
         fields[section] = build(sources, model, (section,))
-    scratch = sources.copy()
-    fields["shards"] = {name: _read_shard_count(scratch, name) for name in sources.at("sinks") or ()}
+    fields["sink_names"] = tuple(sources.at("sinks") or ())
     return sources, fields
 
 
@@ -220,16 +220,6 @@ def _read_service(sources: Sources) -> str | None:
     if not NAME.fullmatch(name):
         sources.problem(("service",), SERVICE_FORM)
     return str(name)
-
-
-def _read_shard_count(sources: Sources, name: str) -> int:
-    """Return a sink's configured number of shards, or 0 if it is unordered. `_read_sink` reports invalid values."""
-    if not isinstance(sources.at("sinks", name), dict):
-        return 0
-    for key in ("order", "shards"):
-        sources.resolve(("sinks", name, key))
-    keys = build(sources, SinkKeys, ("sinks", name), only=("type", "order", "shards"))
-    return keys.shards if keys is not None and keys.order == "key" else 0
 
 
 def _read_tables(
@@ -264,19 +254,15 @@ def _read_sink(sources: Sources, name: str, *, brokers: bool = True, stored: boo
     if keys is None or (options is None and brokers):
         return None
     defaults = sink_class.defaults(options) if options else {}
-    if issubclass(sink_class, Consumable):
+    is_consumable = issubclass(sink_class, Consumable)
+    if is_consumable:
         defaults = {**defaults, "for_handlers": is_consumed(sources, name)}
     values = {**dict(keys), **{key: value for key, value in defaults.items() if key not in keys.model_fields_set}}
+    values |= order_fields(sources, name, keys, values, is_consumable=is_consumable)
     # These are only warnings, because a variable may turn on the setting that they depend on in another environment.
-    ignored_keys = {**keys.ignored_keys(), **(options.ignored_keys() if options else {})}
+    ignored_keys = {**ignored_order_keys(keys, values["order"]), **(options.ignored_keys() if options else {})}
     for key, warning in ignored_keys.items():
         sources.warn((*path, key), warning)
-    if keys.order != "key":
-        # With one worker, an unordered sink sends its backlog roughly in id order. Overlapping batches would lose that
-        # order, so `overlap` stays off unless the user sets it.
-        values |= {"shards": 0, "strict": False, "after_dead": "skip", "overlap": keys.overlap}
-    elif issubclass(sink_class, Consumable):
-        values["ordered_consumers"] = ordered_consumers(sources, name)
     if options is None:
         table = sources.at(*path)
         options = sink_class.Options.model_construct(**{key: table[key] for key in _STORED_KEYS & table.keys()})
@@ -293,7 +279,7 @@ def _require_stored(sources: Sources, name: str) -> None:
     path = ("sinks", name)
     for key in sorted(_STORED_KEYS):
         sources.require((*path, key))
-    if sources.at(*path, "order") == "key":  # An ordered consumer affects its source's `awaits_consumers`.
+    if sources.at(*path, "order") != "none":  # An ordered consumer affects its source's `awaits_consumers`.
         sources.require((*path, "consume"))
         sources.require((*path, "consume", "sink"))
 

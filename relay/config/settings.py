@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from typing import Annotated, Any, Final, Literal
 
@@ -128,8 +128,11 @@ class SinkKeys(Frozen):
     # The order of the fields matters: validators read earlier ones.
     type: Annotated[str, Field(description="a sink type")]
     """The sink's type, which is built in or comes from a plug-in. See docs/sinks/custom-sinks.md."""
-    order: Literal["none", "key"] = "none"
-    """With `"key"`, the sink is ordered: it delivers the messages of each key in order. See docs/guides/ordering.md."""
+    order: Literal["none", "key"] | None = None
+    """With `"key"`, the sink is ordered: it delivers the messages of each key in order.
+
+    That is the default wherever consumers can see the order. See docs/guides/ordering.md.
+    """
     workers: Count = 1
     """The number of threads in each process that claim and send for this sink."""
     overlap: bool = False
@@ -172,10 +175,11 @@ class SinkKeys(Frozen):
     """
     backoff: Backoff = Field(default_factory=Backoff)
     """The delay between a message's attempts."""
-    after_dead: Literal["skip", "block"] = "skip"
+    after_dead: Literal["skip", "block"] = "block"
     """In an ordered sink, what happens to a key after one of its messages has become dead.
 
-    With `"skip"`, the later messages are sent. With `"block"`, they wait for an operator.
+    With `"block"`, the later messages wait for an operator. With `"skip"`, they are sent. An expired message or a
+    schedule's tick never blocks its key.
     """
     client: dict[str, Any] = Field(default_factory=dict)
     """Options that the relay passes unchanged to the client library: redis-py, librdkafka or boto3.
@@ -247,12 +251,6 @@ class SinkKeys(Frozen):
             raise ValueError(f"at least twice send_timeout ({quantities.format_duration(2 * timeout)})")
         return lease
 
-    def ignored_keys(self) -> Mapping[str, str]:
-        """Return a warning, by key, for each ordering key that is set although the sink is unordered."""
-        warning = 'it has no effect without order = "key": add that, or remove this'
-        keys = () if self.order == "key" else ("after_dead", "shards", "strict")
-        return {key: warning for key in keys if getattr(self, key) not in (0, SinkKeys.model_fields[key].default)}
-
 
 class SinkSettings(SinkKeys):
     """One configured sink: `[sinks.NAME]` with its class and that class's own options."""
@@ -260,8 +258,13 @@ class SinkSettings(SinkKeys):
     name: str = Field(exclude=True)
     sink_class: type[Sink] = Field(exclude=True)
     options: SerializeAsAny[SinkOptions]
+    order: Literal["none", "key"]
     shards: int
     """The number of shards, or 0 if `order` is `"none"`."""
+    other_order: dict[str, Any] | None = Field(default=None, exclude=True)
+    """If the configuration omits `order`: the fields that differ with the other order."""
+    is_order_certain: bool = Field(default=True, exclude=True)
+    """False if the default of `order` depends on a reference that could not be resolved."""
     source: SinkSettings | None = Field(default=None, exclude=True)
     """The sink whose broker this one consumes."""
     ordered_consumers: dict[str, Consume] = Field(default_factory=dict, exclude=True)
@@ -291,6 +294,16 @@ class SinkSettings(SinkKeys):
     def ordered(self) -> bool:
         """True if each key's messages are sent in id order."""
         return self.order == "key"
+
+    def with_stored_order(self, shards: int) -> SinkSettings:
+        """Return the settings for a sink that has `shards` shards in the database, or 0 if it is unordered there.
+
+        If the configuration omits `order`, the result has the database's. Otherwise it is `self`.
+        """
+        if self.other_order is None or self.ordered == bool(shards):
+            return self
+        own_order = {name: getattr(self, name) for name in self.other_order}
+        return self.model_copy(update={**self.other_order, "other_order": own_order})
 
     @property
     def runs_jobs(self) -> bool:
@@ -352,8 +365,8 @@ class BaseSettings(Frozen):
     log: LogSettings
     http: HttpSettings = HttpSettings()
     run: RunSettings = RunSettings()
-    shards: dict[str, int]
-    """The number of shards by configured sink, 0 if it is unordered. Invalid sinks are included."""
+    sink_names: tuple[str, ...]
+    """The names of the configured sinks, including invalid ones."""
     sources: Sources = Field(exclude=True, repr=False)
 
     def database_url(self, *, listen: bool = False) -> str:

@@ -93,6 +93,14 @@ class Sources:
         sources._filled_references = self._filled_references
         return sources
 
+    def copy_of_sink(self, name: str) -> Sources:
+        """Return a copy as `copy(same_files=True)` does, but with only one sink, so that it costs little."""
+        tree = {"sinks": {name: find(self._raw_tree, ("sinks", name))}}
+        sources = Sources(self.file, tree, self._origins, self._env)
+        sources._reference_texts = self._reference_texts
+        sources._filled_references = self._filled_references
+        return sources
+
     def has_changed_files(self) -> bool:
         """Return whether a secret file has changed or disappeared since it was read."""
         try:

@@ -161,9 +161,12 @@ class Database:
 
     def query_on_new_connection(self, sql: LiteralString) -> list[tuple[Any, ...]]:
         """Run one statement as `query` does, but on a new connection to the same address."""
-        database = Database(self._url, timeout=self.timeout, name=self._name, pooled=self.pooled, origin=self._origin)
-        with closing(database):
+        with closing(self.another()) as database:
             return database.query(sql)
+
+    def another(self) -> Database:
+        """Return a new connection to the same address."""
+        return Database(self._url, timeout=self.timeout, name=self._name, pooled=self.pooled, origin=self._origin)
 
     def run(self, sql: LiteralString, params: dict[str, Any] | None = None) -> int:
         """Run one statement in its own transaction; return how many rows it changed. Raises as `query` does."""

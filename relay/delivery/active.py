@@ -62,6 +62,7 @@ def origin_of(active_claim: ActiveClaim, max_attempts: int, is_stopping: Callabl
     cancellation = Cancellation(active_claim.lease.lost, is_stopping)
     start_by = time.monotonic() + START_WITHIN_S
     origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active_claim)
+    origin.in_doubt = claim.in_doubt
     origin.max_attempts = max_attempts
     origin.own_max_attempts = {row.id: row.max_attempts for row in claim.rows if row.max_attempts}
     return origin

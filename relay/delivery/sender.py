@@ -147,9 +147,9 @@ class Sender:
                 if is_too_large:
                     self.timer.timed_out(len(batch.messages))
                 if not self.sink.fenced:
-                    if error.unknown and batch.receipts is not None and not batch.receipts.in_doubt:
-                        batch.receipts.in_doubt.update(message.id for message in batch.messages)
-                    # Without a fence the broker cannot be asked about the batch, so it counts as not sent.
+                    if error.unknown and not batch.in_doubt:
+                        batch.in_doubt.update(message.id for message in batch.messages)
+                    # Without a fence the broker cannot be asked about the batch, so it is simply sent again.
                     raise SinkUnavailable(error.reason, unknown=False) from error
                 is_certain = is_certain and not error.unknown
                 if is_certain:

@@ -220,7 +220,7 @@ def forked(processes: int, settings: BaseSettings) -> Iterator[Parent | ParentLi
 
 
 def _import_sinks(settings: BaseSettings) -> None:
-    for name in settings.shards:
+    for name in settings.sink_names:
         with suppress(Exception):  # The error is reported later, when the whole configuration is loaded.
             load_sink(settings.sources.at("sinks", name, "type"))
 

@@ -20,9 +20,9 @@ from typing import Any, NamedTuple
 from relay.admin.ownership import NAME_CONFLICT_REMEDY, describe_service
 from relay.basics.statements import statement
 from relay.claims.outages.destinations import BY_KEY, Destinations
-from relay.config.consume import raw_sink_settings
 from relay.config.load import reload_sink
 from relay.config.masking import mask_url
+from relay.config.ordering import raw_sink_settings
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
 from relay.errors import NAME_SERVICES_FIRST, SETUP_COMMAND, ConfigError, UsageError
@@ -122,6 +122,15 @@ class SinkState:
             sink.close()
         except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
             self.fail(error)
+
+    def follow_order(self, stored_sink: KnownSink | None) -> None:
+        """Switch to the order that the sink has in the database, if the configuration omits `order`."""
+        if self.settings is None or stored_sink is None or self.config_error:
+            return
+        settings = self.settings.with_stored_order(stored_sink.shards)
+        if settings is not self.settings:
+            self.use(settings)
+            self.is_outdated = self.group is not None
 
     def read_secrets(self, configuration: Settings) -> None:
         """Read the sink's secret files again, and use them if they have changed or the sink is broken.
@@ -319,6 +328,7 @@ class Supervisor:
         """Reconcile each sink once. Return True if workers have ended, so that another pass can start new ones."""
         service = self._settings.service
         for sink in self._sinks.values():
+            sink.follow_order(stored_sinks.get(sink.name))
             sink.unfit_reason = sink.config_error
             if sink.settings and not sink.config_error:
                 sink.unfit_reason = unfit(
@@ -411,7 +421,7 @@ class Supervisor:
 
     def _apply_settings(self, settings: Settings) -> None:
         self._settings = settings
-        sink_names = [name for name in settings.shards if not self._only or name in self._only]
+        sink_names = [name for name in settings.sink_names if not self._only or name in self._only]
         for name in sink_names:
             sink = self._sinks.setdefault(name, SinkState(name))
             self._context.metrics.begin(name)
@@ -437,7 +447,7 @@ class Supervisor:
 
     def _retry_broken(self) -> None:
         for sink in self._sinks.values():
-            if sink.config_error and sink.name in self._settings.shards:
+            if sink.config_error and sink.name in self._settings.sink_names:
                 try:
                     sink.read_secrets(self._settings)
                 except ConfigError as error:
@@ -507,7 +517,7 @@ class Supervisor:
             else:
                 sink.group.is_paused = stored_sink.paused is not None
                 sink.group.start()
-        elif sink.name not in self._settings.shards:
+        elif sink.name not in self._settings.sink_names:
             del self._sinks[sink.name]
 
 
@@ -528,14 +538,11 @@ def unfit(
         return f"it belongs to {describe_service(stored_sink.service)}. {NAME_CONFLICT_REMEDY}"
     if stored_sink.shards and not sink.shards:
         return (
-            f"the sink is ordered in the database ({stored_sink.shards} shards), but the configuration lacks: "
-            f'order = "key", shards = {stored_sink.shards}'
+            f"the sink is ordered in the database ({stored_sink.shards} shards), but the configuration has "
+            'order = "none": remove that line, or run relay apply'
         )
     if sink.shards and not stored_sink.shards:
-        return (
-            'the configuration has order = "key", but the sink has no order in the database: run relay apply, or, if '
-            f"messages are waiting, relay reshard {sink.name} {sink.shards}"
-        )
+        return 'the configuration has order = "key", but the sink has no order in the database: run relay apply'
     return None
 
 

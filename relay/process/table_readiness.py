@@ -33,7 +33,7 @@ class TableReadiness(MaintenanceJob):
         super().__init__(context.maintenance)
         self._context = context
         self._adoptions = adoptions
-        self._sink_names = list(only or context.settings.shards)
+        self._sink_names = list(only or context.settings.sink_names)
         self._has_only_bridges = _has_only_bridges(context.settings, adoptions.trials(), only)
         self._read_by_others: set[str] | None = None
 
@@ -81,7 +81,7 @@ def _has_only_bridges(settings: Settings, adoption_names: Collection[str], only:
     if only and not any(name in settings.adopt for name in adoption_names):
         return False
     sections = [sources.at("adopt", name) for name in adoption_names]
-    served_sinks = {*(only or settings.shards)}
+    served_sinks = {*(only or settings.sink_names)}
     bridged_sinks = {str(section.get("sink")) for section in sections}
     if served_sinks - bridged_sinks or served_sinks & routed_sinks(sources) or sources.at("schedules"):
         return False

@@ -96,6 +96,8 @@ class Origin:
     """The sink's limit of attempts."""
     own_max_attempts: Mapping[int, int] = field(default_factory=dict, kw_only=True)
     """The `max_attempts` of the messages that have their own, by id."""
+    in_doubt: set[int] = field(default_factory=set, kw_only=True)
+    """As `Batch.in_doubt`."""
     unstarted: int = field(default=0, init=False)
     """The number of its messages that wait in a scheduler."""
 

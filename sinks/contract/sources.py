@@ -281,6 +281,11 @@ class ForHandlers:
 class Consumable(ForHandlers, ABC):
     """A mixin for a sink whose messages a local sink can read."""
 
+    @classmethod
+    def is_read_in_order(cls, options: Any, destinations: Sequence[str]) -> bool | None:
+        """Return whether an ordered local sink can read these destinations. None is as in `Sink.orders_by_default`."""
+        return True
+
     @abstractmethod
     def source(self, subscription: Subscription, owner: Owner) -> Source:
         """Return a new source, which shares no connection with this sink.

@@ -65,6 +65,10 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
     def defaults(cls, options: HttpOptions) -> Mapping[str, Any]:
         return {"batch_messages": 500}
 
+    @classmethod
+    def orders_by_default(cls, options: HttpOptions, client: Mapping[str, Any]) -> bool:
+        return True
+
     def capacity(self, destination: str | None = None) -> Capacity:
         in_flight = self.config.options.in_flight
         targets = len(self._targets)
@@ -143,8 +147,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         if failure is None:
             failure = await client.post(request, path_varies=target.maker.url.varies)
         if failure is not None:
-            if failure.in_doubt and receipts is not None:
-                receipts.in_doubt.add(message.id)
+            if failure.in_doubt:
+                call.origin.in_doubt.add(message.id)
             return self._result_of(failure, target, request)
         if receipts is not None:
             receipts.by_id[message.id] = Receipt(name, digest(message.data))

@@ -206,6 +206,8 @@ def producer_options(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
         if not callable(user_options["oauth_cb"]):
             raise BadClient({"oauth_cb": '"module:function" that names a function'})
         user_options["oauth_cb"] = TokenCallback(user_options["oauth_cb"], user_options.get("sasl.oauthbearer.config"))
+    if config.ordered and not config.options.exactly_once:
+        user_options.pop("linger.ms", None)  # The sink flushes each batch, which ends any linger.
     options = _defaults(config) | _iam_options(config.options.aws_iam_region) | user_options
     if ".servicebus." in str(servers):
         # Azure Event Hubs does not refuse a larger request. It disconnects, which would look like an outage.
@@ -320,15 +322,25 @@ def _unsafe_options(user_options: Mapping[str, Any], config: SinkConfig[KafkaOpt
         expected["message.timeout.ms"] = (
             f"more than {send_timeout_ms:g} (send_timeout) and less than {2 * send_timeout_ms:g}, the shortest lease"
         )
-    idempotent = str(user_options.get("enable.idempotence", True)).lower() == "true"
-    if (config.ordered or config.options.exactly_once) and not idempotent:
-        expected["enable.idempotence"] = "true, because otherwise a retry may reorder messages"
+    if config.options.exactly_once and not _is_idempotent(user_options):
+        expected["enable.idempotence"] = "true, because transactions need it"
     if config.ordered:
-        if user_options.get("partitioner") == "random":
-            expected["partitioner"] = 'one by key, such as "murmur2", because Kafka orders only within a partition'
-        if "linger.ms" in user_options and not config.options.exactly_once:
-            expected["linger.ms"] = "nothing: an ordered sink sets it, to send one record batch for each partition"
+        expected |= order_conflicts(user_options)
     return expected
+
+
+def order_conflicts(user_options: Mapping[str, Any]) -> dict[str, str]:
+    """Return the librdkafka options that would reorder a key's records, each with the expected value."""
+    expected = {}
+    if not _is_idempotent(user_options):
+        expected["enable.idempotence"] = "true, because otherwise a retry may reorder messages"
+    if user_options.get("partitioner") == "random":
+        expected["partitioner"] = 'one by key, such as "murmur2", because Kafka orders only within a partition'
+    return expected
+
+
+def _is_idempotent(user_options: Mapping[str, Any]) -> bool:
+    return str(user_options.get("enable.idempotence", True)).lower() == "true"
 
 
 def _names_a_broker(options: Mapping[str, Any], config: SinkConfig[KafkaOptions]) -> bool:

@@ -42,7 +42,7 @@ from sinks.kafka.comparison.report import compare
 from sinks.kafka.doctor import ClusterChecks, schema_findings
 from sinks.kafka.errors import describe, never_arrived
 from sinks.kafka.listeners import naming_unreachable_listener
-from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
+from sinks.kafka.options import KafkaOptions, envelope_of, order_conflicts, producer_options
 from sinks.kafka.reader import LagReader, TopicReader
 from sinks.kafka.records import as_binary_event, to_record
 from sinks.kafka.results import KafkaTracker
@@ -108,6 +108,10 @@ class KafkaSink(
         # Large batches are cheaper: a batch is one request per partition, and Kafka's CPU time depends more on requests
         # than on records.
         return {"batch_messages": 5000, "overlap": True}
+
+    @classmethod
+    def orders_by_default(cls, options: KafkaOptions, client: Mapping[str, Any]) -> bool:
+        return not order_conflicts(client)
 
     @property
     def clients_replaced(self) -> int:
@@ -406,11 +410,9 @@ class PlainSender:
 
 
 def _record_unknown_outcomes(state: BatchState, positions: Sequence[int], reports: Sequence[DeliveryReport]) -> None:
-    """Add to the batch's `receipts.in_doubt` each message whose report leaves open whether Kafka stored it."""
-    if state.batch.receipts is None:
-        return
+    """Add to the batch's `in_doubt` each message whose report leaves open whether Kafka stored it."""
     for position, report in zip(positions, reports, strict=True):
         if report is None:
             continue
         if report is UNREPORTED or not (isinstance(report, Refused) or never_arrived(report)):
-            state.batch.receipts.in_doubt.add(state.messages[position].id)
+            state.batch.in_doubt.add(state.messages[position].id)

@@ -73,6 +73,10 @@ class LocalSink(ScheduledSink[LocalOptions], Examined, ChecksMessages):
         return {"batch_messages": options.concurrency + DEFAULT_PREFETCH}
 
     @classmethod
+    def orders_by_default(cls, options: LocalOptions, client: Mapping[str, Any]) -> bool:
+        return True
+
+    @classmethod
     def check_message(cls, options: LocalOptions, kind: str, payload: Any, suggest: Suggest) -> MessageCheck:
         return check_message(options, kind, payload, suggest)
 

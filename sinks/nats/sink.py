@@ -8,9 +8,9 @@ the answers.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from sinks.base import BadOption, Message, SinkConfig, SinkUnavailable
 from sinks.doctor import Backlog, Examined, Finding
@@ -44,6 +44,10 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
     @classmethod
     def deduplication_s(cls, options: NatsOptions) -> float:
         return LONGEST_DUPLICATE_WINDOW_S
+
+    @classmethod
+    def orders_by_default(cls, options: NatsOptions, client: Mapping[str, Any]) -> bool:
+        return True
 
     def fingerprint(self) -> str:
         return f"nats {self.config.options.location.servers} subject {self.config.options.subject}"

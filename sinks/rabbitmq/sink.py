@@ -10,8 +10,9 @@ a binding is merely not deployed yet.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
+from typing import Any
 
 from sinks.base import BadOption, Batch, Message, Outcome, SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
@@ -50,6 +51,10 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
     @classmethod
     def takes_hand_over(cls, options: RabbitMqOptions) -> bool:
         return options.envelope == "celery"
+
+    @classmethod
+    def orders_by_default(cls, options: RabbitMqOptions, client: Mapping[str, Any]) -> bool:
+        return options.envelope != "celery"
 
     def fingerprint(self) -> str:
         options = self.config.options

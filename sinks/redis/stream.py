@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -11,13 +11,14 @@ from pydantic import Field, field_validator
 from sinks.base import BadOption, Batch, Message, SinkConfig, SinkUnavailable, Unsendable
 from sinks.contract.sources import Consumable, Owner, Source, Subscription
 from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, Tracked, Tracker, digest
+from sinks.redis.cluster import maps_to_one_slot
 from sinks.redis.connection import Argument, bulk, pairs, request
 from sinks.redis.doctor import Write
 from sinks.redis.fence import RedisSink
 from sinks.redis.plan import MAX_PER_COMMAND, Command, Plan, Push, check_size
 from sinks.redis.source import StreamSource
 from sinks.redis.stream_results import StreamTracker
-from sinks.redis.url import RedisOptions
+from sinks.redis.url import RedisOptions, parse
 from sinks.references import Referring
 from sinks.shared.envelopes.cloudevents import StructuredOptions, structured
 from sinks.template import Template
@@ -87,6 +88,14 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         if config.options.consumer_groups and self.sole_destination is None:
             raise BadOption("consumer_groups", "this key only with one stream for all messages")
         self._envelope = structured(config)
+
+    @classmethod
+    def orders_by_default(cls, options: RedisStreamOptions, client: Mapping[str, Any]) -> bool | None:
+        if hasattr(options, "url") and parse(options.url).kind != "cluster":
+            return True
+        if maps_to_one_slot(lambda message: options.stream.render(message, "sink"), per_key=True):
+            return True
+        return False if hasattr(options, "url") else None
 
     def fingerprint(self) -> str:
         return f"{self.location} stream {self.config.options.stream}"

@@ -50,5 +50,5 @@ def check_topic(config: SinkConfig[SnsOptions]) -> None:
         raise BadClient({"region_name": f"the topic's region, {region}"})
     if config.ordered and not options.topic.text.endswith(".fifo"):
         raise BadOption("order", '"none", or a topic that ends in .fifo: a standard topic does not keep the order')
-    if config.ordered and options.group and options.group.places - {"key", "sink"}:
+    if config.ordered and not options.has_group_per_key:
         raise BadOption("group", 'only {key} and {sink} with order = "key": SNS keeps the order within one group')

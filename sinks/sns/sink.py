@@ -6,7 +6,8 @@ Delivery is at least once. A FIFO topic drops a duplicate that arrives within fi
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from sinks.base import Message, SinkConfig, Unsendable
 from sinks.contract.sources import ForHandlers
@@ -54,6 +55,12 @@ class SnsSink(AwsSink[SnsOptions, SnsClient], Examined, ForHandlers):
     @classmethod
     def deduplication_s(cls, options: SnsOptions) -> float | None:
         return deduplication_of(options.topic)
+
+    @classmethod
+    def orders_by_default(cls, options: SnsOptions, client: Mapping[str, Any]) -> bool | None:
+        if not hasattr(options, "topic"):
+            return None
+        return options.topic.text.endswith(".fifo") and options.has_group_per_key
 
     def fingerprint(self) -> str:
         return f"sns {self._endpoint} topic {self.config.options.topic}"

@@ -93,14 +93,6 @@ DEAD_LETTERS: Final = _kind(
     when="The `RedrivePolicy` names a queue that does not exist, or its `maxReceiveCount` is 1. If a local sink "
     "consumes the queue, 2 is too few as well: a job that kills its relay would take its neighbours with it.",
 )
-UNORDERED: Final = _kind(
-    "sqs_unordered",
-    "advice",
-    "The relay sends the messages of a key in order, but a standard queue does not keep that order.",
-    'Use a FIFO queue, or remove order = "key".',
-    when="An ordered sink sends to a standard queue.",
-    check="Find out whether your consumers need the messages of a key in order.",
-)
 
 
 def examine_queue(client: SqsClient, config: SinkConfig[SqsOptions], name: str, backlog: Backlog) -> Iterator[Finding]:
@@ -169,9 +161,6 @@ class _QueueChecks:
         if visibility < SHORTEST_VISIBILITY_S:
             summary = f'queue "{self._name}" hides a received message for {visibility} s'
             yield VISIBILITY.found(summary, self._set_command(VisibilityTimeout=30))
-        if self._config.ordered and not self._name.endswith(".fifo"):
-            summary = f'the sink has order = "key", and "{self._name}" is a standard queue'
-            yield UNORDERED.found(summary, self._create_command(f"{self._name}.fifo"))
 
     def _check_dead_letters(self, attributes: Mapping[str, str], *, is_consumed: bool) -> Iterator[Finding]:
         arn = json.loads(attributes.get("RedrivePolicy") or "{}").get("deadLetterTargetArn")

@@ -137,12 +137,16 @@ def queue_for_celery(queue: str, prefix: str) -> str:
 
 def check_queue(config: SinkConfig[SqsOptions]) -> None:
     """Raise `BadOption` if the fixed parts or the defaults of the `queue` template fit no name, URL or ARN, or if
-    its fixed parts name a queue outside the sink's region.
+    its fixed parts name a queue outside the sink's region, or if SQS would not keep the sink's order.
     """
     text = _ACCOUNT_PLACEHOLDER.sub(r"\g<1>000000000000", _URL_PLACEHOLDER.sub("https://x", config.options.queue.text))
     Template(text).check("queue", config.name, is_queue, QUEUE_FORMS)
     if expected := region_mismatch(config.options.queue.text, region_of(config)):
         raise BadOption("queue", expected)
+    # A placeholder at the end may supply the suffix.
+    may_be_fifo = config.options.queue.text.replace("{sink}", config.name).endswith((".fifo", "}"))
+    if config.ordered and not may_be_fifo:
+        raise BadOption("order", '"none", or a queue that ends in .fifo: a standard queue does not keep the order')
 
 
 @lru_cache(maxsize=4096)

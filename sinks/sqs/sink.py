@@ -6,7 +6,8 @@ consumers, with the same `message_id`. The sending is in `sinks.shared.aws`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.contract.sources import Consumable, Owner, Source, Subscription
@@ -20,7 +21,7 @@ from sinks.sqs.doctor import examine_queue
 from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
 from sinks.sqs.options import SqsOptions, check_queue, queue_for_celery
 from sinks.sqs.results import SqsTracker
-from sinks.sqs.source import SqsSource
+from sinks.sqs.source import SqsSource, keeps_keys_apart
 from sinks.window import Load, Measured, Wanted
 
 
@@ -47,6 +48,20 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined, Consu
     @classmethod
     def takes_hand_over(cls, options: SqsOptions) -> bool:
         return options.envelope == "celery"
+
+    @classmethod
+    def orders_by_default(cls, options: SqsOptions, client: Mapping[str, Any]) -> bool | None:
+        if options.envelope == "celery":
+            return False
+        if not hasattr(options, "queue"):
+            return None
+        return options.queue.text.endswith(".fifo") and options.has_group_per_key
+
+    @classmethod
+    def is_read_in_order(cls, options: SqsOptions, destinations: Sequence[str]) -> bool | None:
+        if not (destinations or hasattr(options, "queue")):
+            return None
+        return keeps_keys_apart(destinations[0] if destinations else options.queue.text, options)
 
     def fingerprint(self) -> str:
         options = self.config.options

@@ -352,9 +352,14 @@ def _queue_of(config: SinkConfig[SqsOptions], subscription: Subscription) -> str
     queue, *others = subscription.destinations_or(options.queue.text, config.name, "queue")
     if others or not is_queue(queue):
         raise BadOption("consume", f"one queue in destinations, and a local sink for each further one: {QUEUE_FORMS}")
-    if subscription.ordered and not (queue.endswith(".fifo") and _groups_are_keys(options)):
+    if subscription.ordered and not keeps_keys_apart(queue, options):
         raise BadOption("order", '"none": SQS keeps the order of keys only in a FIFO queue whose group is "{key}"')
     return queue
+
+
+def keeps_keys_apart(queue: str, options: SqsOptions) -> bool:
+    """Return whether the queue hands out each key's messages in order, with the key as their group."""
+    return queue.endswith(".fifo") and _groups_are_keys(options)
 
 
 def _groups_are_keys(options: SqsOptions) -> bool:

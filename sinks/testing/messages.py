@@ -54,4 +54,6 @@ def batch(
 ) -> Batch:
     """Return a batch of these messages with a new token; `changes` set other fields."""
     fields = {"token": uuid4(), "messages": messages, "claimed_us": CLAIMED_US, **changes}
+    if receipts := changes.get("receipts"):
+        fields["in_doubt"] = receipts.in_doubt
     return Batch(**fields, cancellation=Cancellation(lost, stopping))

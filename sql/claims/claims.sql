@@ -74,6 +74,21 @@ select virtualtransaction, pid
    and database = (select oid from pg_database where datname = current_database())
    and relation = any(%(tables)s::text[]::regclass[]::oid[])
 
+-- name: running_xids
+-- The running transactions. One that is not older than all finished transactions is missing.
+select pg_snapshot_xip(pg_current_snapshot())::text::bigint
+
+-- name: writer_xids
+-- As `writers`, with each one's transaction id instead of its pid. The id is null unless running_xids lists it.
+with running as materialized (
+  select l.virtualtransaction, xid::text::bigint
+    from pg_snapshot_xip(pg_current_snapshot()) as xid
+    join pg_locks l on l.transactionid = xid::xid and l.mode = 'ExclusiveLock' and l.granted
+)
+select w.virtualtransaction, running.xid
+  from ({claims/claims/writers}) w
+  left join running using (virtualtransaction)
+
 -- name: watermarks
 -- Each shard's new watermark: the id before its first ready message, and no higher than `highest`.
 select least((select o.id - 1

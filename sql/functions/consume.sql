@@ -120,7 +120,8 @@ comment on function relay.reserve_ids is 'Reserves ids for the failures that con
 -- - `source` is the sink that wrote the message to the broker, and `consumer_group` is the group that read it.
 -- - `error` says why the first attempt failed. It is null if the message was not tried, for example because its key is waiting.
 -- - If `counted` is false, the failure does not count as an attempt.
--- - A message that is `rejected`, or has no attempts left, goes to relay.dead. If `blocks` is true, it also blocks its key.
+-- - A message that is `rejected`, or has no attempts left, goes to relay.dead. If `blocks` is true, it also blocks its key, unless it is a
+--   schedule's tick.
 -- - A `suspect` may have crashed its consumers, so a relay runs it in isolation.
 create or replace function relay.store_job_failure(sink text, source text, consumer_group text, message_id uuid, kind text,
                                         error text, payload json, body bytea, key text, headers jsonb, created_at timestamptz,
@@ -185,7 +186,7 @@ begin
                             created_at, failed_attempts, error_texts)
     values (v_id, sink, relay.shard_of(key, message_id, v_sink.shards), kind, key, payload, body, headers, message_id, v_attempts,
             max_attempts, v_dedupe_key, left(error, 500), v_created_at, v_failed, v_texts);
-    if v_is_ordered and blocks then
+    if v_is_ordered and blocks and (headers ? 'relay.tick') is not true then
       insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, reason)
       values (sink, relay.hash_of(key, null), key, v_id - 1, left(error, 500))
           on conflict on constraint stuck_keys_pkey do update

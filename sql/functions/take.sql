@@ -246,7 +246,8 @@ comment on function relay.take_rows is 'Claim messages of an unordered sink, and
 
 -- A claim usually takes the free shards with the oldest messages, and equally many messages from each. Adjacent heap rows belong to
 -- different shards, so this reads fewer pages than a full batch from one shard. Each shard is read above its watermark. Returned messages
--- (see claim_support.sql) lie below the watermark, and come first.
+-- (see claim_support.sql) lie below the watermark, and come first. A claim from before the sink became ordered has no shards,
+-- and its messages are in shard 0.
 create or replace function relay.take_shards(
   -- These are as for relay.take_rows.
   token uuid, sink text, worker text, lease_seconds float8, max_messages integer, max_bytes bigint, without_data boolean,
@@ -316,7 +317,7 @@ begin
                                      limit 1) end) as id
               from generate_series(0, (select s.shards - 1 from relay.shards_if_running(sink) s)) as slice (shard)
              where slice.shard <> all (skip_shards)
-               and slice.shard <> all (array(select unnest(c.shards) from relay.open_claims(server, since, older_xids) c
+               and slice.shard <> all (array(select unnest(coalesce(c.shards, '{0}')) from relay.open_claims(server, since, older_xids) c
                                               where c.sink = sink collate "C" and c.token <> all (shared_claims)))
             offset 0) ready
      where ready.id is not null;
@@ -364,7 +365,7 @@ begin
                      case when only_max_ids then max_ids[given.nth] - 1 else coalesce(watermarks[given.shard + 1], 0) end as watermark
                 from unnest(v_locked) with ordinality as given (shard, nth)
                where given.shard < (select s.shards from relay.shards_if_running(sink) s)
-                 and given.shard <> all (array(select unnest(c.shards) from relay.open_claims(server, since, older_xids) c
+                 and given.shard <> all (array(select unnest(coalesce(c.shards, '{0}')) from relay.open_claims(server, since, older_xids) c
                                                 where c.sink = sink collate "C" and c.token <> all (shared_claims)))
               offset 0) slice
        cross join lateral (

@@ -49,6 +49,8 @@ CORE = (
     # The engine and the schema.
     *_files("integration/claims", "claim_races one_call row_queue safeguards settle"),
     *_files("integration/order", "strict stuck_keys"),
+    "integration/order/test_defaults.py::test_two_relays_keep_each_key_in_order_in_a_stream",
+    "integration/order/test_defaults.py::test_a_dead_message_blocks_its_key_until_it_is_requeued",
     *_files("integration/process", "delivery lease_margin"),
     *_files("integration/write", "routing"),
     "integration/database/test_versions.py::test_each_function_has_one_copy",

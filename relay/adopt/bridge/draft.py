@@ -137,8 +137,7 @@ class BridgeDraft(Draft):
         keys, self._id_choice = split_message_id(keys)
         self.keys = dict(keys)
         self.file_keys = deepcopy(self.keys)
-        # The sink's order is stored in the database, where only `relay apply` changes it.
-        self.answered = {*keys, "done", "order", "sink.topic", "sink.order"} - {*STATE_LISTS, "left_behind"}
+        self.answered = {*keys, "done", "order", "sink.topic"} - {*STATE_LISTS, "left_behind"}
         self.first_due_time = keys.get("run_at")
 
     def is_as_in_file(self, *settings: str) -> bool:
@@ -299,8 +298,6 @@ class BridgeDraft(Draft):
             self.guesses.pop("sink.topic", None)
         elif self.owns_sink and "topic" not in self.sink and "sink.topic" not in self.answered:
             self.guesses["sink.topic"] = "No column seems to name a topic. Do your consumers read this one?"
-        if self.owns_sink and "sink.order" not in self.answered:
-            _put(self.sink, "order", "key" if "key" in self.keys else "")
 
     def _used_columns(self) -> list[str]:
         settings: dict[str, Any] = self.keys | {"left_behind": []}

@@ -32,9 +32,8 @@ class Names(NamedTuple):
     """The database's other sinks and adoptions of the file's service, which the file lacks."""
 
     def sink(self, settings: Mapping[str, Any]) -> str:
-        """Return the name for a sink with these settings. No relay could serve the former sink with another order."""
-        is_ordered = settings.get("order") == "key"
-        if self.former_sink and self.former_sink.is_ordered == is_ordered:
+        """Return the name for a sink with these settings. It cannot be the former one if they state another order."""
+        if self.former_sink and settings.get("order") in (None, "key" if self.former_sink.is_ordered else "none"):
             return self.former_sink.name
         return self.new_sink
 

@@ -12,12 +12,11 @@ from relay.errors import UsageError
 
 
 def sink_for_library(library: str, new_sink: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of a new sink, with those that keep the library's retries and order."""
+    """Return the settings of a new sink, with those that keep the library's retries."""
     suggested_sink = load_library(library).suggested_sink
     if suggested_sink["type"] == new_sink["type"]:
         return {**suggested_sink, "url": new_sink["url"]} if "url" in new_sink else {**suggested_sink, **new_sink}
-    keeps_order = "order" in suggested_sink and new_sink["type"] == "kafka"
-    return {**new_sink, **({"order": "key"} if keeps_order else {})}
+    return dict(new_sink)
 
 
 def with_answers(

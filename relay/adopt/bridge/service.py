@@ -34,8 +34,8 @@ def choose_service(
     service = requested or settings.service
     owners = read_all_owners(database)
     table_names = [name for name in names_of_table(database, file, table) if name in owners]
-    applied_sinks = [name for name in (OwnedName("sink", sink) for sink in settings.shards) if name in owners]
-    if table_names and not (service or settings.shards):
+    applied_sinks = [name for name in (OwnedName("sink", sink) for sink in settings.sink_names) if name in owners]
+    if table_names and not (service or settings.sink_names):
         service = owners[table_names[0]]
     for names, subject in ((table_names, ".".join(table)), (applied_sinks, f"a sink of {file.path}")):
         for name in names:

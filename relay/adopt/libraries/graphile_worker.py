@@ -64,7 +64,7 @@ class GraphileWorker(Library):
     other_columns = frozenset({"last_error", "updated_at", "key", "revision", "task_identifier", "queue_name"})
     table_prefix = ""
     other_tables = (*TABLES_0_14.values(), "migrations", "known_crontabs", "_private_known_crontabs")
-    suggested_sink: ClassVar = {"type": "redis-stream", "stream": "{kind}", "order": "key"}
+    suggested_sink: ClassVar = {"type": "redis-stream", "stream": "{kind}"}
     changes = (
         "Graphile Worker's cron still adds its jobs: keep one worker with the crontab, or move the schedule.",
         "A job key ends when the job moves: remove_job finds nothing, and add_job adds a second job.",

@@ -51,7 +51,7 @@ class Pgmq(Library):
     other_columns = frozenset({"last_read_at"})
     table_prefix = ""
     other_tables = ("q_*", "a_*", "meta", THROTTLE_TABLE, "topic_bindings", "template_*")
-    suggested_sink: ClassVar = {"type": "redis-stream", "stream": "{kind}", "order": "key"}
+    suggested_sink: ClassVar = {"type": "redis-stream", "stream": "{kind}"}
     changes = (
         "The group of a message is its key. The new consumers must process each key in order themselves.",
         "Messages without a group have no key, although pgmq.read_grouped treats them as one group.",

@@ -11,6 +11,7 @@ from relay.adopt.inventory.report import Inventory
 from relay.adopt.library import Library
 from relay.adopt.planning.toml_text import section
 from relay.config.adoptions import describes_bridge
+from relay.config.ordering import is_ordered
 from relay.config.registry import PlugInError, load_sink
 from relay.config.settings import SinkKeys, SinkSettings
 from relay.config.sources import Sources
@@ -21,6 +22,8 @@ JOB_SINKS: Final = ("sidekiq", "celery", "local")
 REDIS_SINKS: Final = ("sidekiq", "celery", "redis-stream", "bullmq")
 JSON_SINKS: Final = ("sidekiq", "celery", "bullmq")
 """The sink types that accept only JSON payloads."""
+ORDERED_SINKS: Final = ("kafka", "redis-stream", "local")
+"""The sink types that are ordered as a plan drafts them."""
 HANDLERS_TO_FILL_IN: Final = {"*": "your_module:your_function"}
 BUILT_IN_HANDLERS: Final = {"django_tasks_db": {"*": "relay.django.local:run_task"}}
 """The handlers that the package has for a library's jobs, by the library's name."""
@@ -78,8 +81,7 @@ def for_custom_table(keys: Mapping[str, Any], requested_type: str | None, existi
     sink_type = requested_type or (
         default_type if default_type in configured_types or not configured_types else configured_types[0]
     )
-    is_ordered = "key" in keys and sink_type in ("kafka", "redis-stream", "local")
-    return {"type": sink_type, **CUSTOM_TABLE_SINKS.get(sink_type, {}), **({"order": "key"} if is_ordered else {})}
+    return {"type": sink_type, **CUSTOM_TABLE_SINKS.get(sink_type, {})}
 
 
 def for_library(library: type[Library], requested_type: str | None) -> Mapping[str, Any]:
@@ -87,8 +89,7 @@ def for_library(library: type[Library], requested_type: str | None) -> Mapping[s
     if requested_type != "local":
         return library.suggested_sink
     handlers = {"handlers": BUILT_IN_HANDLERS.get(library.name, HANDLERS_TO_FILL_IN)}
-    order = {key: value for key, value in library.suggested_sink.items() if key == "order"}
-    return {"type": requested_type, **CUSTOM_TABLE_SINKS[requested_type], **handlers, **order}
+    return {"type": requested_type, **CUSTOM_TABLE_SINKS[requested_type], **handlers}
 
 
 def new_section(existing: Sources, suggested_sink: Mapping[str, Any], name: str) -> str:
@@ -114,7 +115,7 @@ def stand_in(existing: Sources, suggested_sink: Mapping[str, Any], name: str) ->
         client = {"bootstrap.servers": "localhost"} if keys["type"] == "kafka" else {}
         common_settings = {key: keys[key] for key in keys.keys() & {"type", "large_payloads", "message_bytes"}}
         sink = SinkSettings(
-            **common_settings, client=client, shards=0, name=name, sink_class=sink_class, options=options
+            **common_settings, client=client, order="none", shards=0, name=name, sink_class=sink_class, options=options
         )
         sink_class(sink.config)
     except (PlugInError, BadOption, ValueError):
@@ -133,7 +134,7 @@ def refusal(inventory: Inventory, sink: SinkSettings | None) -> str | None:
 def questions(existing: Sources, suggested_sink: Mapping[str, Any], keys: Mapping[str, Any]) -> Iterator[str]:
     """Yield the questions about a custom table that depend on its sink. `keys` are those of the draft."""
     sink = keys_in_use(existing, suggested_sink)
-    if "key" in keys and sink.get("order") != "key":
+    if "key" in keys and not _keeps_order(existing, suggested_sink):
         yield f'Must rows with the same {keys["key"]} arrive in order? Then the sink needs order = "key".'
     if sink["type"] == "sidekiq" and "active_job" not in sink and isinstance(keys.get("kind"), str):
         yield f"Does {keys['kind']} name Active Job classes? Then the sink needs active_job = true."
@@ -149,6 +150,12 @@ def questions(existing: Sources, suggested_sink: Mapping[str, Any], keys: Mappin
         "After how many attempts do your workers, or their clean-up, give up on a job? The table shows no limit. "
         f'Set max_attempts = {{ sql = "N" }}. Otherwise {default_behaviour}.'
     )
+
+
+def _keeps_order(existing: Sources, suggested_sink: Mapping[str, Any]) -> bool:
+    if choice := choose(existing, suggested_sink, any_keys=True):
+        return is_ordered(existing, choice.name) is not False
+    return suggested_sink["type"] in ORDERED_SINKS
 
 
 def topic_template(sink: Mapping[str, Any]) -> str | None:

@@ -54,7 +54,7 @@ def ask_for_service_of_starter(settings: BaseSettings) -> str | None:
     """Ask as `ask_for_service` does, if the database has sinks that applying the new file would remove."""
     with closing(open_database(settings, name="relay setup")) as database:
         owners = read_all_owners(database)
-        other_sinks = [name for type_, name in owners if type_ == "sink" and name not in settings.shards]
+        other_sinks = [name for type_, name in owners if type_ == "sink" and name not in settings.sink_names]
         return ask_for_service(database, sorted(other_sinks)) if other_sinks else None
 
 

@@ -72,8 +72,8 @@ class ClusterQueues(ClusterServers):
                 errors[node] = error
                 is_in_doubt = is_in_doubt or error.unknown
                 outcome = Defer(error.reason, queue)
-                if error.unknown and batch.receipts is not None:
-                    batch.receipts.in_doubt.update(batch.messages[position].id for position in queue_jobs)
+                if error.unknown:
+                    batch.in_doubt.update(batch.messages[position].id for position in queue_jobs)
             else:
                 any_succeeded = True
                 continue

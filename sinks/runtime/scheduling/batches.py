@@ -41,9 +41,9 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         if self.capacity().messages > 1:
             checks = count()
             cancellation = Cancellation(batch.lost, lambda: next(checks) > 0 and batch.stopping())
-        jobs = jobs_of(
-            self, batch.messages, Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)
-        )
+        origin = Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)
+        origin.in_doubt = batch.in_doubt
+        jobs = jobs_of(self, batch.messages, origin)
         is_due = threading.Event()
         remaining_jobs = len(jobs)
         scheduler = Scheduler(

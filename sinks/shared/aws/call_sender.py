@@ -215,5 +215,4 @@ class CallSender:
             receipts.by_id[message.id] = Receipt(self._destination_name, digest(message.data), aws_id)
 
     def _mark_in_doubt(self, entries: list[Entry]) -> None:
-        if (receipts := self.call.origin.receipts) is not None:
-            receipts.in_doubt.update([self.call.messages[entry.position].id for entry in entries])
+        self.call.origin.in_doubt.update([self.call.messages[entry.position].id for entry in entries])

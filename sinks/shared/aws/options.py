@@ -64,6 +64,11 @@ class AwsOptions(StructuredOptions):
             raise ValueError(f"at most {MAX_NAMED_HEADERS} names: the relay may need the rest of AWS's ten attributes")
         return tuple(dict.fromkeys(names))
 
+    @property
+    def has_group_per_key(self) -> bool:
+        """True if all messages of a key get the same `MessageGroupId`."""
+        return self.group is None or self.group.places <= {"key", "sink"}
+
     def location(self) -> dict[str, str]:
         """Return the `region_name` and `endpoint_url` that the destination's URL or ARN implies, if it does."""
         return {}

@@ -82,8 +82,7 @@ class Transfer:
 
     def mark_in_doubt(self, messages: Iterable[Encoded]) -> None:
         """Record that these messages may have arrived, although they are not confirmed."""
-        if self._batch.receipts is not None:
-            self._batch.receipts.in_doubt.update(self._batch.messages[message.position].id for message in messages)
+        self._batch.in_doubt.update(self._batch.messages[message.position].id for message in messages)
 
     def give_up(self) -> list[Encoded]:
         """Stop waiting for the messages in flight, and return them. They are in doubt, and have no outcome."""

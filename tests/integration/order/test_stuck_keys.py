@@ -136,8 +136,8 @@ def test_a_sick_sink_makes_no_key_wait(ordered: MakeSink) -> None:
     assert sink.round(worker) == ids
 
 
-def test_after_dead_a_key_goes_on_by_default(ordered: MakeSink) -> None:
-    sink = ordered(shards=1)
+def test_after_dead_a_key_can_go_on(ordered: MakeSink) -> None:
+    sink = ordered(shards=1, after_dead="skip")
     worker = sink.worker()
     a1, a2, a3 = sink.insert("a", "a", "a")
     assert sink.round(worker, fail(a2, outcome=Reject("never"))) == [a1, a2, a3]
@@ -147,7 +147,7 @@ def test_after_dead_a_key_goes_on_by_default(ordered: MakeSink) -> None:
 
 
 def test_a_key_goes_on_after_its_last_attempt(ordered: MakeSink) -> None:
-    sink = ordered(shards=1, max_attempts=3)
+    sink = ordered(shards=1, max_attempts=3, after_dead="skip")
     worker = sink.worker()
     ids = sink.insert(*["a"] * 4)
     sink.drain(worker, decide=fail(ids[0]))
@@ -318,7 +318,7 @@ def test_a_stale_owner_changes_nothing(ordered: MakeSink) -> None:
 
 
 def test_an_attempt_that_died_with_its_relay_counts(ordered: MakeSink) -> None:
-    sink = ordered(shards=1, max_attempts=2)
+    sink = ordered(shards=1, max_attempts=2, after_dead="skip")
     ids = sink.insert("a", "a", None)
     worker = sink.worker()
     for _ in range(2):

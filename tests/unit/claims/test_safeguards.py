@@ -26,7 +26,7 @@ def test_a_message_runs_apart_after_two_crashes(deaths, is_suspect):
 @pytest.mark.parametrize("ledgers", [(None, "ledger"), ("ledger", None)])
 def test_parts_of_claims_keep_a_cut_overs_ledger_and_their_doubts(ledgers):
     claims = [claim_of(row(id=number), receipts=Receipts(ledger)) for number, ledger in enumerate(ledgers)]
-    claims[0].receipts.in_doubt.add(0)
+    claims[0].in_doubt.add(0)
     receipts = regroup([(claim, claim.ids) for claim in claims], uuid4()).receipts
     assert (receipts.ledger, receipts.in_doubt) == ("ledger", {0})
 

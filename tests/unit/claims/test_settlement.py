@@ -96,10 +96,10 @@ def test_an_attempt_that_does_not_count_is_never_the_last() -> None:
 def test_a_dead_message_blocks_its_key_or_leaves_the_rest_ready() -> None:
     outcomes: list[Outcome] = [Reject("bad"), DELIVERED, Reject("bad")]
     given = claim("a", "a", None)
-    found = decided(given, outcomes, order="key", shards=32)
+    found = decided(given, outcomes, order="key", shards=32, after_dead="skip")
     assert failed(found.dead) == [(1, "bad"), (3, "bad")]
     assert (found.delivered, found.waiting, found.stuck_keys) == ([], [], [])
-    found = decided(given, outcomes, order="key", shards=32, after_dead="block")
+    found = decided(given, outcomes, order="key", shards=32)
     assert found.stuck_keys == [StuckKey(given.rows[0], "bad", blocked=True)]
     assert ids(found.waiting) == [2]
     assert (failed(found.dead), found.failed()) == ([(1, "bad"), (3, "bad")], [])

@@ -86,7 +86,7 @@ def server(last_id: int, writers: Sequence[str] = (), during_look: Callable[[], 
         if sql == statement("claims/claims/last_id"):
             return [(last_id, 7)]
         if sql == statement("claims/claims/writers"):
-            return [(writer,) for writer in writers]
+            return [(writer, 1) for writer in writers]
         assert params
         during_look()
         return [(params["highest"],)]

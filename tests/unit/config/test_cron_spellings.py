@@ -171,7 +171,7 @@ def test_a_schedule_that_cannot_do_what_it_says_loads_with_a_warning(tmp_path, m
     (tmp_path / "scheduled_jobs.py").write_text(JOBS, encoding="utf-8")
     monkeypatch.chdir(tmp_path)
     local = {"type": "local", "jobs": ["scheduled_jobs"]}
-    loaded = settings({"main": local, "ordered": local | {"order": "key"}}, **keys)
+    loaded = settings({"main": local | {"order": "none"}, "ordered": local}, **keys)
     assert [one.key for one in objections(loaded)] == wrong
     assert sum("schedules.one." in warning for warning in loaded.sources.warnings) == len(wrong)
     assert "scheduled_jobs" not in sys.modules

@@ -101,11 +101,8 @@ def test_a_respelled_value_reaches_the_database_without_the_brokers_secrets(tmp_
     text = DATABASE + '[sinks.a]\ntype = "Sidekiq"\nurl = "${UNSET}"\norder = "KEY"\nschedule = "Relay"'
     (tmp_path / "relay.toml").write_text(text)
     result = load(tmp_path / "relay.toml", {}, brokers=False)
-    assert (result.shards, result.sinks["a"].type, result.sinks["a"].options.schedule) == (
-        {"a": 64},
-        "sidekiq",
-        "relay",
-    )
+    sink = result.sinks["a"]
+    assert (sink.shards, sink.type, sink.options.schedule) == (64, "sidekiq", "relay")
 
 
 @pytest.mark.parametrize("end", ["\n", "\r", "\r\n"])

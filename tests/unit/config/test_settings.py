@@ -151,7 +151,7 @@ def test_the_starter_file_shows_every_common_key_with_its_default(tmp_path: Path
     plain = settings(tmp_path, text).sinks["events"]
     everything = re.sub(r"^#(?=\S)", "", text, flags=re.MULTILINE).replace(PLAIN_URL, "")
     result = settings(tmp_path, everything, {"DB_PASSWORD": "x", "REDIS_PASSWORD": "y"})
-    assert result.sinks["events"] == plain
+    assert result.sinks["events"].model_dump() == plain.model_dump()
     assert result.sinks["jobs"].type == "sidekiq"
     written = tomllib.loads(everything)
     assert {key for sink in written["sinks"].values() for key in sink} >= set(SinkKeys.model_fields)

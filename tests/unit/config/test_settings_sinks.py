@@ -29,7 +29,10 @@ def test_what_counts_for_order_only(tmp_path: Path, line: str) -> None:
         ('type = "memory"\nshards = 8', "shards"),
         ('type = "memory"\nstrict = true', "strict"),
         ('type = "memory"\nafter_dead = "block"', "after_dead"),
-        ('type = "kafka"\nclaims_topic = "c"\nclient = {"bootstrap.servers" = "127.0.0.1:1"}', "claims_topic"),
+        (
+            'type = "kafka"\norder = "none"\nclaims_topic = "c"\nclient = {"bootstrap.servers" = "127.0.0.1:1"}',
+            "claims_topic",
+        ),
     ],
 )
 def test_a_key_without_an_effect_is_a_warning(tmp_path, capsys, text, key):

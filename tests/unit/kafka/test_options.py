@@ -63,7 +63,6 @@ def test_the_user_s_own_win_under_any_name() -> None:
         ({"transactional_id": "mine"}, "exactly_once"),
         ({"delivery_report_only_error": True}, "delivery report"),
         ({"ordered": True, "partitioner": "random"}, "only within a partition"),
-        ({"ordered": True, "linger_ms": 50}, "linger.ms"),
         ({"ordered": True, "enable_idempotence": False}, "may reorder messages"),
         ({"exactly_once": True, "enable_idempotence": "false"}, "enable.idempotence"),
         ({"no_such_option": 1}, 'No such configuration property: "no.such.option"'),

@@ -42,7 +42,7 @@ UNORDERED = settings()
         (
             UNORDERED,
             KnownSink(4, None),
-            "4 shards ... configuration lacks",
+            '4 shards ... order = "none"',
         ),
         (
             ORDERED,
