@@ -10,7 +10,7 @@ from inspect import isawaitable
 from typing import Any
 
 from sinks.basics.events import Events
-from sinks.local.django_connections import default_executor
+from sinks.local.django_connections import SharedThreads
 from sinks.local.loop_watch import LoopWatch
 from sinks.local.programs import record_programs
 from sinks.runtime.executors import EventLoop
@@ -26,7 +26,7 @@ class SharedLoop(EventLoop):
 
     def __init__(self) -> None:
         super().__init__("async handlers", _log_loop_restart)
-        self.loop.set_default_executor(default_executor())
+        self.loop.set_default_executor(SharedThreads(thread_name_prefix="asyncio"))
         record_programs(self.loop)
         self.watch = LoopWatch(self)
 
@@ -99,7 +99,7 @@ class ChildLoop:
 
     def _start(self) -> None:
         self._runner = asyncio.Runner()
-        self._runner.get_loop().set_default_executor(default_executor())
+        self._runner.get_loop().set_default_executor(SharedThreads(thread_name_prefix="asyncio"))
         record_programs(self._runner.get_loop())
 
     def _is_usable(self) -> bool:

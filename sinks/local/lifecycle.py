@@ -9,7 +9,8 @@ from functools import lru_cache, partial
 from typing import Any
 
 from sinks.basics.events import Events
-from sinks.local.django_connections import check_pooled_connections, with_healthy_connections
+from sinks.local.django_connections import watch_pools
+from sinks.local.django_isolation import isolated
 from sinks.local.django_setup import django_set_up
 from sinks.local.event_loop import Wait, call_hook
 from sinks.local.handlers import Application, HandlerMap, NotImportable, load
@@ -32,12 +33,13 @@ def start_application(options: LocalOptions, wait: Wait) -> Application:
     with suppress(AttributeError, ValueError):  # The application may have replaced or closed the stream.
         sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # A crash would lose what jobs print.
     with django_set_up():
-        application = _with_connection_checks(load(options))
+        application = _with_isolation(load(options))
+        watch_pools()
         if options.on_start is not None and options.on_start not in _completed_start_hooks:
             if (error := call_hook(application.hooks["on_start"], wait)) is not None:
                 raise NotImportable(f"on_start {options.on_start}: {describe_error(error)}") from error
             _completed_start_hooks.add(options.on_start)
-    check_pooled_connections()
+    watch_pools()  # `on_start` may have imported Django.
     if options.on_stop is not None:
         WATCHER.at_exit[options.on_stop] = partial(
             _call_on_stop, application.hooks["on_stop"], wait, options.log_error_text
@@ -52,18 +54,16 @@ def log_import_failure(reason: str, trace: str | None) -> None:
         log.warning("jobs cannot be started", code="import_failed", reason=reason, exception=trace)
 
 
-def _with_connection_checks(application: Application) -> Application:
-    """Wrap the handlers and hooks so that they get working Django connections.
+def _with_isolation(application: Application) -> Application:
+    """Wrap the handlers and hooks so that they get working Django connections of their own.
 
     The test helper `run_jobs` skips this step, because a test manages its own connections.
     """
     handlers = {
-        kind: handler._replace(run=with_healthy_connections(handler.run, is_async=handler.is_async))
+        kind: handler._replace(run=isolated(handler.run, is_async=handler.is_async))
         for kind, handler in application.handlers.by_kind.items()
     }
-    hooks = {
-        key: with_healthy_connections(hook, keeps_tenant=key == "on_start") for key, hook in application.hooks.items()
-    }
+    hooks = {key: isolated(hook, keeps_tenant=key == "on_start") for key, hook in application.hooks.items()}
     return Application(HandlerMap(handlers), hooks)
 
 

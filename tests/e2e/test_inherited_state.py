@@ -47,7 +47,9 @@ from django.conf import settings
 from django.db import connection
 from relay.jobs import job
 
-settings.configure(DATABASES={"default": %r}, INSTALLED_APPS=["django.contrib.contenttypes"])
+settings.configure(
+    DATABASES={"default": %r}, INSTALLED_APPS=["django.contrib.contenttypes"], TENANT_LIMIT_SET_CALLS=True
+)
 django.setup()
 
 def visit(tenant):
@@ -70,7 +72,20 @@ async def in_orm_thread(tenant):
 @job
 async def in_thread(tenant):
     await asyncio.to_thread(visit, tenant)
+
+everyone = asyncio.Barrier(8)
+
+@job
+async def overlapping(tenant):
+    await sync_to_async(lambda: connection.set_schema(tenant))()
+    await everyone.wait()
+    await sync_to_async(lambda: connection.cursor().execute("insert into visits values (%%s)", [tenant]))()
 """
+
+
+def add_packages(outbox, *packages):
+    (folder,) = python_with(None, *packages).parents[1].glob("lib/*/site-packages")
+    outbox.environment["PYTHONPATH"] += f"{os.pathsep}{folder}"
 
 
 def run_in_turn(outbox, source, jobs, packages=(), **settings):
@@ -78,8 +93,7 @@ def run_in_turn(outbox, source, jobs, packages=(), **settings):
     (outbox.folder / "own_jobs.py").write_text(source)
     configure(outbox, jobs=["own_jobs"], concurrency=1, max_attempts=1, **settings)
     if packages:
-        (folder,) = python_with(None, *packages).parents[1].glob("lib/*/site-packages")
-        outbox.environment["PYTHONPATH"] += f"{os.pathsep}{folder}"
+        add_packages(outbox, *packages)
     with outbox.relay():
         for kind, payload in jobs:
             outbox.insert(kind=kind, payload=payload)
@@ -117,3 +131,18 @@ def test_a_job_does_not_inherit_a_tenant(outbox, settings, default_schema):
     run_in_turn(outbox, TENANT_JOBS % database, jobs, ["django-tenants"], **settings)
     assert outbox.sql("select tenant from a.visits") == [("a",)] * len(kinds)
     assert outbox.sql(f"select tenant from {default_schema}.visits") == [("",)] * 10 * len(kinds)
+
+
+@pytest.mark.long
+def test_async_jobs_that_overlap_keep_their_tenants(outbox):
+    tenants = [f"t{number}" for number in range(8)]
+    database = database_settings(outbox.url) | {"ENGINE": "django_tenants.postgresql_backend"}
+    (outbox.folder / "own_jobs.py").write_text(TENANT_JOBS % database)
+    configure(outbox, jobs=["own_jobs"], concurrency=8)
+    add_packages(outbox, "django-tenants")
+    for tenant in tenants:
+        outbox.sql(f"create schema {tenant} create table visits (tenant text)")
+        outbox.insert(kind="overlapping", payload=f'"{tenant}"')
+    with outbox.relay():
+        outbox.wait_until_empty(90)
+    assert [outbox.sql(f"select tenant from {tenant}.visits") for tenant in tenants] == [[(one,)] for one in tenants]

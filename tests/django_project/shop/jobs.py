@@ -49,7 +49,7 @@ async def leaking_async():
 
 @job(kind="streaming")
 async def streaming():
-    """Reads from a cursor of the server before and after other jobs, which share its connection."""
+    """Reads from a cursor of the server before and after other jobs."""
     cursor = await sync_to_async(_open_cursor)()
     await sync_to_async(cursor.execute)("select 1")
     await sync_to_async(query)("streaming")

@@ -84,7 +84,7 @@ def test_no_job_fails_for_a_connection_that_was_lost_before_it(site, conn, comma
 
 def test_no_job_fails_for_a_lost_connection_of_djangos_pool(site, conn):
     with start(site, MANAGE, "concurrency = 2", 0, POOL):
-        enqueue(conn, "lasting")  # It keeps the connection of async jobs from going back to the pool.
+        enqueue(conn, "lasting")
         wait_until(site.notes, timeout=90)
         for kind in ("plain", "awaiting", "in_thread"):
             conn.execute(f"select pg_terminate_backend(pid, 60000) {SESSIONS}")
@@ -100,7 +100,7 @@ def test_query_of_a_stopped_async_job_blocks_no_other(site, conn, executor):
 
 
 @pytest.mark.long
-def test_the_connection_of_async_jobs_is_closed_only_after_the_last(site, conn):
+def test_the_end_of_an_async_job_closes_only_its_own_connection(site, conn):
     with start(site, MANAGE, "concurrency = 2", 0):
         enqueue(conn, "streaming")
         wait_until(site.notes, timeout=90)
