@@ -97,7 +97,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
         The payload is a JSON object with the given arguments by name. The function's defaults apply when it runs.
 
         Raises:
-            InvalidMessage: an argument cannot be stored as JSON and restored unchanged.
+            InvalidMessage: an argument does not fit its annotation, or cannot be stored as JSON and restored unchanged.
             TypeError: the arguments do not fit the function. The other errors are those of `relay.enqueue`.
         """
         try:
@@ -229,9 +229,9 @@ def job(
         backoff: the bounds of the random delay before a retry: `{"base": "10s", "max": "1h"}`. The first bound is
             `base` (1s), and doubles with each attempt up to `max` (10m). Default: the sink's.
         reject_on: the exceptions that are not worth a retry, with their subclasses. They make the job dead at once.
-        typed: whether arguments are converted from JSON to their annotated types. True converts every annotated
-            argument, even if SQL or a schedule wrote the job. False converts nothing. By default, an argument is
-            converted only if the caller passed a value of the annotated type.
+        typed: False passes the arguments as plain JSON, whatever their annotations say. By default, they are converted
+            to their annotated types, whoever wrote the job. True also refuses a value that would arrive changed, such
+            as a tuple without an annotation, and converts text for a union such as `UUID | str`.
         options: defaults for the options of `relay.enqueue`, such as `max_attempts` and `priority`.
 
     Raises:

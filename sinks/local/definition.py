@@ -65,7 +65,7 @@ class JobDefinition:
     reject_on: tuple[type[BaseException], ...] = ()
     """The exceptions that make the job dead at once."""
     typed: bool | None = None
-    """True restores the types of all annotated arguments, False of none, and None of those the writer converted."""
+    """False passes arguments as plain JSON. True converts even those that fit, as text fits `UUID | str`."""
 
     def __init__(self, function: Callable[..., Any], kind: str, limits: Limits) -> None:
         self.function = function
@@ -74,6 +74,11 @@ class JobDefinition:
         self.signature = signature_of(function)
         self.plan = Plan(function, self.signature)
         self._unwrapped_function = unwrap(function)
+        self._positional_names = [
+            parameter.name
+            for parameter in self.signature.parameters.values()
+            if parameter.kind is Parameter.POSITIONAL_OR_KEYWORD
+        ]
 
     def run(self, message: Message) -> Any:
         """Call the function. A JSON object gives the arguments by name, and an array by position."""
@@ -105,38 +110,33 @@ class JobDefinition:
     def _parse_arguments(self, message: Message) -> tuple[Sequence[Any], Mapping[str, Any]]:
         if message.body is not None:
             raise Reject("expected a JSON payload with the job's arguments, got bytes")
-        is_typed = TYPED in message.headers if self.typed is None else self.typed
         # Parse the JSON again, so that a job that modifies its arguments does not modify `message.payload`. This is
         # also faster.
         text = message.data.decode()
-        payload = parse_exactly(text) if is_typed else _parse_json(text)
-        args: Sequence[Any]
-        if type(payload) is dict:
-            args = ()
-            kwargs = payload
-        else:
-            args = payload if type(payload) is list else [payload]
-            kwargs = {}
-        if is_typed:
-            args, kwargs = self._restore_types(args, kwargs, message.headers.get(TYPED))
-        return args, kwargs
+        if self.typed is False:
+            return _split(_parse_json(text))
+        if not self.typed and TYPED not in message.headers:
+            args, kwargs = _split(_parse_json(text))
+            if self._all_fit(args, kwargs):
+                return args, kwargs
+        return self._restore_types(*_split(parse_exactly(text)), message.headers.get(TYPED))
+
+    def _all_fit(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+        fits = self.plan.fits
+        return all(map(fits, self._positional_names, args)) and all(map(fits, kwargs, kwargs.values()))
 
     def _restore_types(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], header: Any
     ) -> tuple[list[Any], dict[str, Any]]:
-        """Return the arguments with their types, as far as the job or the header `TYPED` asks for them."""
-        names = [
-            parameter.name
-            for parameter in self.signature.parameters.values()
-            if parameter.kind is Parameter.POSITIONAL_OR_KEYWORD
-        ]
+        """Return the arguments with their annotated types. `header` is the value of `TYPED`, or None."""
+        names = self._positional_names
         notes_by_name = named_in(header, [*names, *kwargs])
 
         def restore(name: str, raw: Any) -> Any:
             try:
                 if name in notes_by_name and (notes_by_name[name] or not self.typed):  # See `header_of`.
                     return self.plan.restore(name, raw, notes_by_name[name])
-                return self.plan.decode(name, raw) if self.typed or header == ALL else PLAIN.decode(raw)
+                return self.plan.decode(name, raw) if self.typed or header == ALL else self.plan.conform(name, raw)
             except Mismatch as error:
                 reason = f"{MISFIT}: {error.path}: {error}"
                 # The writer validated the arguments that it converted. If such an argument has the wrong shape here,
@@ -185,6 +185,13 @@ class JobDefinition:
         if problems or len(frames) == 1:
             reason = f"{MISFIT} ({', '.join(names)}): {'; '.join(problems) or 'wrong form'}"
             raise Misfit(reason, crc32(ascii((reason, unknown_names)).encode())) from None
+
+
+def _split(payload: Any) -> tuple[Sequence[Any], Mapping[str, Any]]:
+    """Return a payload as positional and keyword arguments."""
+    if type(payload) is dict:
+        return (), payload
+    return payload if type(payload) is list else [payload], {}
 
 
 async def _await_as_current_job(running: Running, coroutine: Coroutine[Any, Any, Any]) -> Any:

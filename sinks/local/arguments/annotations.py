@@ -19,6 +19,7 @@ from sinks.local.arguments.codecs import (
     EnumCodec,
     Field,
     FixedTuple,
+    JsonScalar,
     LazyCodec,
     LiteralValue,
     MappingCodec,
@@ -95,8 +96,11 @@ def _class_codec(cls: Any, arg_codecs: list[Codec], scope: Scope) -> Codec:
     if cls in scope.codecs_by_class and not arg_codecs:
         return scope.codecs_by_class[cls]  # type: ignore[no-any-return]
     scope = replace(scope, variables=dict(zip(getattr(cls, "__parameters__", ()), arg_codecs, strict=False)))
+    fallback: Codec
     if cls is float:
-        fallback = PlainJson((int, float))
+        fallback = JsonScalar((int, float))
+    elif cls in (str, int, bool):
+        fallback = JsonScalar((cls,))
     elif cls.__module__ == "builtins":
         fallback = PlainJson((cls,))
     else:

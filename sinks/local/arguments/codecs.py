@@ -6,10 +6,13 @@ Errors name types, parameters and fields. They never quote a value or a key, bec
 from __future__ import annotations
 
 import json
+import math
+import re
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, fields, is_dataclass
 from datetime import datetime, time
 from decimal import Decimal
@@ -18,6 +21,14 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 SCALARS: Final = frozenset({str, int, float, bool, type(None)})
+_INTEGER: Final = re.compile(r"[-+]?[0-9]+")
+
+IS_FROM_MODEL: Final = ContextVar("whether a model has written the JSON", default=False)
+"""True while decoding an argument that the caller passed as an instance of its annotated type.
+
+If the worker's model ignores a key in such an argument, the caller must have another version of the model. JSON from
+other writers may have extra keys that do not matter.
+"""
 
 
 class Mismatch(Exception):
@@ -34,6 +45,10 @@ class Mismatch(Exception):
         self.is_other_version = is_other_version
         self.is_refusal = is_refusal
         self.path = ""
+
+
+class Unreadable(Mismatch):
+    """An annotation cannot be evaluated, so it says nothing about a value."""
 
 
 @contextmanager
@@ -64,6 +79,10 @@ class Codec(ABC):
     def decode(self, raw: Any) -> Any:
         """Return the value that parsed JSON stands for."""
 
+    def fits(self, raw: Any) -> bool:
+        """Return whether parsed JSON already has the annotated type, and so needs no `decode`."""
+        return False
+
 
 @dataclass
 class PlainJson(Codec):
@@ -91,8 +110,53 @@ class PlainJson(Codec):
             return [self.decode(element) for element in raw]
         return float(raw) if type(raw) is Digits else raw
 
+    def fits(self, raw: Any) -> bool:
+        return True
+
 
 PLAIN: Final = PlainJson()
+
+
+class JsonScalar(PlainJson):
+    """`str`, `int`, `float` or `bool`, which is the last of `types`. Another type is converted if nothing is lost."""
+
+    def encode(self, value: Any) -> Any:
+        if not self.fits(value):
+            raise _unexpected(self.types[-1].__name__, value)
+        return super().encode(value)
+
+    def decode(self, raw: Any) -> Any:
+        if self.fits(raw):
+            return super().decode(raw)
+        try:
+            return self.convert(raw)
+        except Mismatch:
+            # For stored jobs: writers before release 2.0 did not check the fields of the objects that they converted.
+            if IS_FROM_MODEL.get():
+                return super().decode(raw)
+            raise
+
+    def fits(self, raw: Any) -> bool:
+        # Annotations often omit None when it is the default.
+        return raw is None or isinstance(raw, self.types)
+
+    def convert(self, raw: Any) -> Any:
+        """Return a value of another JSON type as this type, such as 19 for "19". Raises `Mismatch`."""
+        cls = self.types[-1]
+        with suppress(ValueError):
+            if cls is str and type(raw) is int:
+                return str(raw)
+            if cls is int and type(raw) is str and _INTEGER.fullmatch(raw):
+                return int(raw)
+            if cls is int and isinstance(raw, float) and raw.is_integer():
+                number = Decimal(raw.text if isinstance(raw, Digits) else raw)
+                if number == int(number):
+                    return int(number)
+            if cls is float and type(raw) is str and math.isfinite(float(raw)):
+                return float(raw)
+            if cls is bool and type(raw) is int and raw in (0, 1):
+                return bool(raw)
+        raise _unexpected(cls.__name__, raw)
 
 
 class LazyCodec(Codec):
@@ -108,13 +172,16 @@ class LazyCodec(Codec):
         except (Mismatch, RecursionError):
             raise
         except Exception as error:  # noqa: BLE001 - an annotation can be any object
-            raise Mismatch(f"its annotation cannot be read: {_type_name(error)}") from None
+            raise Unreadable(f"its annotation cannot be read: {_type_name(error)}") from None
 
     def encode(self, value: Any) -> Any:
         return self.codec.encode(value)
 
     def decode(self, raw: Any) -> Any:
         return self.codec.decode(raw)
+
+    def fits(self, raw: Any) -> bool:
+        return self.codec.fits(raw)
 
 
 def resolve_lazy(codec: Codec) -> Codec:
@@ -210,6 +277,9 @@ class CollectionCodec(Codec):
         with error_path("[…]"):
             return _construct(self.cls, [self.item_codec.decode(element) for element in raw])
 
+    def fits(self, raw: Any) -> bool:
+        return self.cls is list and type(raw) is list and all(map(resolve_lazy(self.item_codec).fits, raw))
+
 
 @dataclass
 class FixedTuple(Codec):
@@ -257,6 +327,11 @@ class MappingCodec(Codec):
         with error_path("[…]"):
             pairs = [(self._read_key(key), self.item_codec.decode(element)) for key, element in raw.items()]
             return self.cls(_construct(dict, pairs))
+
+    def fits(self, raw: Any) -> bool:
+        if self.cls is not dict or type(raw) is not dict:
+            return False
+        return all(map(resolve_lazy(self.key).fits, raw)) and all(map(resolve_lazy(self.item_codec).fits, raw.values()))
 
     @cached_property
     def _checked_key(self) -> Codec:
@@ -359,7 +434,19 @@ class UnionCodec(Codec):
             exact_codec = next((codec for codec in scalars if codec.round_trips(raw)), None)
             if exact_codec is not None:
                 members = [codec for codec in members if codec is exact_codec or not isinstance(codec, Scalar)]
-        return self._try_members(members, raw, "decode")
+        try:
+            return self._try_members(members, raw, "decode")
+        except Mismatch:
+            for codec in members:
+                if isinstance(codec, JsonScalar):
+                    with suppress(Mismatch):
+                        return codec.convert(raw)
+            raise
+
+    def fits(self, raw: Any) -> bool:
+        return any(
+            isinstance(raw, codec.types) if isinstance(codec, PlainJson) else codec.fits(raw) for codec in self.members
+        )
 
     def _try_members(self, members: Sequence[Codec], value: Any, direction: str) -> Any:
         errors = []

@@ -7,11 +7,10 @@ import re
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from contextvars import ContextVar
 from inspect import signature
 from typing import Any, Final
 
-from sinks.local.arguments.codecs import Codec, Mismatch, check_same
+from sinks.local.arguments.codecs import IS_FROM_MODEL, Codec, Mismatch, check_same
 
 _VERSION_ERRORS: Final = frozenset(
     {"missing", "extra_forbidden", "enum", "literal_error", "union_tag_invalid", "unexpected_keyword_argument"}
@@ -23,12 +22,6 @@ _SHAPE_ERRORS: Final = re.compile(
 )
 """Matches pydantic's error types for a value that violates an annotation or a constraint. No retry can fix these."""
 
-IS_FROM_MODEL: Final = ContextVar("whether a model has written the JSON", default=False)
-"""True while decoding an argument that the caller passed as an instance of its annotated type.
-
-If the worker's model ignores a key in such an argument, the caller must have another version of the model. JSON from
-other writers may have extra keys that do not matter.
-"""
 _Path = tuple[str | int, ...]
 
 

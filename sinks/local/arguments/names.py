@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Any, get_origin
 
-from sinks.local.arguments.codecs import Mismatch
+from sinks.local.arguments.codecs import Unreadable
 
 # From Python 3.14, reading annotations evaluates them, which by default fails for a name that is not defined yet.
 if sys.version_info >= (3, 14):
@@ -38,12 +38,12 @@ class Scope:
     """A cache of codecs by class, so that a recursive class reuses its own codec."""
 
     def evaluate(self, text: str) -> Any:
-        """Evaluate a string annotation from the application's source. Raises `Mismatch`."""
+        """Evaluate a string annotation from the application's source. Raises `Unreadable`."""
         try:
             return eval(text, {}, self)  # type: ignore[arg-type]  # noqa: S307 - as `typing.get_type_hints` does
         except Exception as error:  # noqa: BLE001 - it may have run an import
             problem = f"its annotation {text} raises {type(error).__name__}: import its names at the top of the module"
-            raise Mismatch(problem, is_other_version=True) from None
+            raise Unreadable(problem, is_other_version=True) from None
 
     def __getitem__(self, name: str) -> Any:
         for names in (self.local_names, self.module, vars(builtins)):

@@ -1,7 +1,7 @@
-"""Decides which arguments of a job are converted, when it is written and when it runs.
+"""Converts the arguments of a job by their annotations, when it is written and when it runs.
 
-An annotation alone converts nothing, because an existing job that is annotated with `UUID` may rely on receiving a
-string. So the writer lists the arguments that it has converted in a header, and the worker restores only those.
+The writer lists the arguments that it has converted in a header. The worker restores those exactly as the caller passed
+them, and decodes the others, which any program may have written.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import cached_property
 from inspect import Parameter, Signature
 from typing import Any, Final, get_args
@@ -16,6 +17,7 @@ from urllib.parse import quote, unquote
 
 from sinks.local.arguments.annotations import codec_of, evaluate_annotation, form_of
 from sinks.local.arguments.codecs import (
+    IS_FROM_MODEL,
     PLAIN,
     SCALARS,
     Codec,
@@ -26,11 +28,12 @@ from sinks.local.arguments.codecs import (
     Mismatch,
     TypedDictCodec,
     UnionCodec,
+    Unreadable,
     check_same,
     error_path,
     resolve_lazy,
 )
-from sinks.local.arguments.models import IS_FROM_MODEL, Model, PydanticV1Model
+from sinks.local.arguments.models import Model, PydanticV1Model
 from sinks.local.arguments.names import Scope, local_types
 from sinks.local.arguments.unset import restore_unset, unset_notes
 
@@ -72,6 +75,20 @@ class Plan:
         with error_path(label):
             # Always accept None, because annotations often omit it when it is the parameter's default.
             return None if raw is None else codec.decode(raw)
+
+    def fits(self, name: str, raw: Any) -> bool:
+        """Return whether an argument's JSON can be passed as it is. That includes an annotation that is unreadable."""
+        try:
+            return raw is None or self._label_and_codec(name)[1].fits(raw)
+        except Unreadable:
+            return True
+
+    def conform(self, name: str, raw: Any) -> Any:
+        """Convert an argument to its annotated type, unless it `fits`. Raises `Mismatch`."""
+        if not self.fits(name, raw):
+            with suppress(Unreadable):  # The annotation of a field may be unreadable too.
+                return self.decode(name, raw)
+        return PLAIN.decode(raw)
 
     def restore(self, name: str, raw: Any, notes: Iterable[str]) -> Any:
         """Return an argument that `encode` has converted, as the caller passed it. Raises `Mismatch`."""

@@ -183,4 +183,4 @@ def test_types_survive_the_broker_a_requeue_and_a_replay(request, outbox, way, e
         assert done.returncode == 0, done.stderr
         shop.wait_for(6)
     got = {(json.loads(note["data"])["n"], note["got"]) for note in shop.notes()}
-    assert got == {(0, repr(typed)), (-1, repr(typed)), (1, repr((str(ID), None, None)))}
+    assert got == {(0, repr(typed)), (-1, repr(typed)), (1, repr((ID, None, None)))}

@@ -236,20 +236,79 @@ def test_an_argument_arrives_as_its_type_and_its_payload_is_plain_json(annotatio
 
 
 @pytest.mark.parametrize(("annotation", "value", "written"), ROUND_TRIPS, ids=[str(one[0]) for one in ROUND_TRIPS])
-def test_a_job_that_has_always_got_plain_json_still_does(annotation, value, written):
-    function = echo(annotation)
+def test_plain_json_follows_the_annotation_unless_the_job_declines(annotation, value, written):
+    function, message = echo(annotation), Message.build("any", [written])
+    expected = written if annotation == "str | UUID" else value
     assert function.prepare(written).headers is None
-    assert repr(through(function, written)) == repr(function.handle(Message.build("any", [written]))) == repr(written)
+    assert repr(through(function, written)) == repr(function.handle(message)) == repr(expected)
+    assert repr(echo(annotation, typed=False).handle(message)) == repr(written)
 
 
-def test_each_argument_of_one_call_arrives_as_it_was_passed():
+@pytest.mark.parametrize("typed", [None, True])
+@pytest.mark.parametrize(
+    ("annotation", "written", "value"),
+    [
+        ("int", "19", 19),
+        ("int", 2.0, 2),
+        ("int | None", "-19", -19),
+        ("int | str", "19", "19"),
+        ("float", "1.5", 1.5),
+        ("float", 2, 2),
+        ("str", 42, "42"),
+        ("str", None, None),
+        ("bool", 0, False),
+        ("dict[str, list[int]]", {"a": ["1", 2]}, {"a": [1, 2]}),
+        ("Positive", {"amount": 7}, Positive("7")),
+        ("threading.Thread", 1.5, 1.5),
+    ],
+)
+def test_a_scalar_is_converted_if_nothing_is_lost(annotation, written, value, typed):
+    function = echo(annotation, typed=typed)
+    assert repr(through(function, written)) == repr(function.handle(Message.build("any", [written]))) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "written"),
+    [
+        ("int", SECRET),
+        ("int", 1.5),
+        ("int | None", "1.5"),
+        ("float", "nan"),
+        ("bool", "false"),
+        ("str", [SECRET]),
+        ("list[str]", SECRET),
+        ("list[int]", (SECRET,)),
+        ("Decimal", SECRET),
+    ],
+)
+def test_a_value_that_does_not_fit_is_refused_or_fails(annotation, written):
+    with pytest.raises(InvalidMessage) as refused:
+        echo(annotation).prepare(written)
+    with pytest.raises(JobFailure) as failed:
+        echo(annotation).handle(Message.build("any", [written]))
+    assert not isinstance(failed.value, Misfit)
+    for error in (refused.value, failed.value):
+        assert (" value" in str(error), SECRET in str(error)) == (True, False)
+
+
+@pytest.mark.parametrize("annotation", ["Stub", "list[Stub]", list["Stub"], "Path | str | list[str]", "Any"])
+def test_json_that_no_annotation_contradicts_arrives_as_it_is(annotation):
+    assert through(echo(annotation), ["a/../b"]) == ["a/../b"]
+
+
+def test_an_object_that_an_earlier_release_has_written_unchecked_arrives():
+    message = Message.build("any", {"value": ["1", 1.5]}, headers={"relay.typed": "value"})
+    assert echo("Point").handle(message) == Point(Decimal(1), 1.5)
+
+
+def test_each_argument_of_one_call_follows_its_annotation():
     @job
     def ship(order: UUID, day: date, weight=0.0, conn: Stub = None, **more: Decimal):
-        return UUID(order), day, weight, more
+        return order, day, weight, more
 
     call = ship.prepare(str(ID), DAY, 1.5, **{"a,ö": Decimal(1), "b": "2"})
     assert call.headers == {"relay.typed": "day,a%2C%C3%B6"}
-    assert repr(ship.handle(message_of(call))) == repr((ID, DAY, 1.5, {"a,ö": Decimal(1), "b": "2"}))
+    assert repr(ship.handle(message_of(call))) == repr((ID, DAY, 1.5, {"a,ö": Decimal(1), "b": Decimal(2)}))
     assert type(ship.handle(message_of(call))[2]) is float
 
 
@@ -331,23 +390,21 @@ def test_keys_that_no_annotation_restores_are_named(annotation):
         echo(annotation, typed=True).prepare({1: 100})
 
 
-@pytest.mark.parametrize(("annotation", "value"), [(None, (1, 2)), ("list[UUID]", (str(ID),)), ("Stub", (1,))])
+@pytest.mark.parametrize(("annotation", "value"), [(None, (1, 2)), ("list[str]", ("a",)), ("Stub", (1,))])
 def test_a_tuple_that_was_a_list_stays_one(annotation, value):
     assert (through(echo(annotation), value), echo(annotation).prepare(value).headers) == (list(value), None)
 
 
-def test_with_a_json_default_a_job_gets_what_that_writes_until_it_chooses():
+def test_a_json_default_serves_only_what_no_annotation_converts():
     relay.set_json_default(str)
-    with pytest.warns(FutureWarning, match="typed=True"):
-        call = echo("UUID").prepare(ID)
-    assert (call.args, call.headers) == ({"value": ID}, None)
     with warnings.catch_warnings(action="error"):
-        assert echo("UUID", typed=False).prepare(ID) == call
-        assert through(echo("UUID", typed=True), ID) == through(echo("UUID", typed=True), str(ID)) == ID
+        assert through(echo("UUID"), ID) == through(echo("UUID", typed=True), str(ID)) == ID
+        for function in (echo("UUID", typed=False), echo("str"), echo(None)):
+            assert (function.prepare(ID).args, function.prepare(ID).headers) == ({"value": ID}, None)
 
 
 def test_a_header_that_is_passed_on_converts_nothing():
-    function = echo("UUID")
+    function = echo("UUID | str")
     assert through(function.using(headers=function.prepare(ID).headers), str(ID)) == str(ID)
 
 
@@ -370,7 +427,7 @@ def test_a_header_that_is_passed_on_converts_nothing():
 )
 def test_a_payload_that_cannot_be_converted_is_named_without_its_value(annotation, raw, path, waits):
     with pytest.raises(JobFailure) as raised:
-        echo(annotation, typed=True).handle(Message.build("any", {"value": raw}))
+        echo(annotation).handle(Message.build("any", {"value": raw}))
     assert (f" {path}: " in str(raised.value), SECRET in str(raised.value)) == (True, False)
     assert (isinstance(raised.value, Misfit), raised.value.__suppress_context__) == (waits, True)
 
