@@ -113,6 +113,7 @@ def apply(
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
         changes = difference(database.query, settings)
         _check_not_replaced(database, settings, changes, unless_replaced=unless_replaced)
+        _check_jobs_run_once(settings, changes)
         _check_other_services(database, settings, changes, consent)
         if not drop_cutover:
             apply_admin.check_keeps_cutovers(database, settings)
@@ -204,6 +205,15 @@ def _check_not_replaced(database: Database, settings: Settings, changes: Differe
         if unless_replaced:
             raise
         print_notice(f"Warning: {error}, so this is a rollback. In startup scripts, use --unless-replaced")
+
+
+def _check_jobs_run_once(settings: Settings, changes: Difference) -> None:
+    """Refuse new ways on which a job would run twice. Those in effect pass, because hosts apply before each start."""
+    from relay.python_jobs.interface import check_runs_once
+
+    adds_sink = any(old is None for old, _ in changes.sinks)
+    if changes.routes or adds_sink:
+        check_runs_once(settings)
 
 
 def _check_other_services(database: Database, settings: Settings, changes: Difference, consent: Consent) -> None:

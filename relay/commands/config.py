@@ -26,15 +26,14 @@ def check(options: Globals, as_json: bool) -> None:
     """Check the configuration, and print "ok" if it is valid.
 
     If the configuration is invalid, the command lists all problems and exits with code 2. It exits with code 3 if the
-    routes' shares do not cover all traffic, so that some messages would reach no sink. Jobs and schedules that would
-    not run as written cause only warnings.
+    routes' shares do not cover all traffic, so that some messages would reach no sink. A job that would run twice
+    makes the configuration invalid. Other jobs and schedules that would not run as written cause only warnings.
     """
     from relay.config.settings import share_gaps
-    from relay.python_jobs.interface import describe, examine_jobs
+    from relay.python_jobs.interface import check_runs_once, describe, examine_jobs
 
     settings = options.settings()
-    # Job problems are only warnings here, so that deployments that passed this check before still pass. They do make
-    # `relay doctor` fail.
+    check_runs_once(settings)
     advice = [describe(finding) for finding in examine_jobs(settings)]
     for line in advice:
         print_notice(f"Warning: {line}")

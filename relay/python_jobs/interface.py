@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from relay.python_jobs.consuming.fetcher import Fetcher
     from relay.python_jobs.consuming.link import FetcherLink
     from relay.python_jobs.import_trial import ImportTrial
-    from relay.python_jobs.job_checks import FINDING_KINDS, describe, examine_jobs
+    from relay.python_jobs.job_checks import FINDING_KINDS, check_runs_once, describe, examine_jobs
     from relay.python_jobs.lag_watch import LagWatch
     from relay.python_jobs.lags import lag_problems, read_lags
     from relay.python_jobs.running import RunningJobs
@@ -24,6 +24,7 @@ __all__ = [
     "ImportTrial",
     "LagWatch",
     "RunningJobs",
+    "check_runs_once",
     "describe",
     "examine_jobs",
     "lag_problems",
@@ -36,6 +37,7 @@ _MODULES = {
     "FetcherLink": "consuming.link",
     "ImportTrial": "import_trial",
     "FINDING_KINDS": "job_checks",
+    "check_runs_once": "job_checks",
     "describe": "job_checks",
     "examine_jobs": "job_checks",
     "LagWatch": "lag_watch",

@@ -1,7 +1,7 @@
 """Checks the local sinks and routes against the jobs in the application's source code, without running that code.
 
-`relay config check`, `apply`, `doctor`, `status`, `run` and Django's `check` all report these findings. A finding never
-makes a configuration invalid, because a mistake in one job must not stop the delivery of all other messages.
+`relay config check`, `apply`, `doctor`, `status`, `run` and Django's `check` all report these findings. No finding
+keeps a relay from starting, because a mistake in one job must not stop the delivery of all other messages.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Final
 
 from relay.config.key_paths import nearest
 from relay.config.settings import BaseSettings, SinkKeys
+from relay.errors import ConfigError
 from relay.python_jobs.job_paths import JobPaths, Local, Path
 from sinks.basics.patterns import matches
 from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding
@@ -25,7 +26,8 @@ RUNS_TWICE: Final = BuiltInKind.on_page(
     "Every matching route and every consumer group gets its own copy, so the function runs twice.",
     'Leave one way: a job with queue="NAME" needs no route, and consume.kinds narrows a consumer. If twice is meant, '
     "list the kind in runs_twice of one of the sinks.",
-    when="One message can reach the same function in two local sinks, or by a route and through a broker.",
+    when="One message can reach the same function in two local sinks, or by a route and through a broker. "
+    "`relay config check` refuses this, and so does a `relay apply` that changes a route or adds a sink.",
 )
 QUEUE_MISSING: Final = BuiltInKind.on_page(
     "messages",
@@ -65,6 +67,8 @@ OUTBOX_OPTIONS: Final = ("priority", "expires_at", "dedupe_key")
 """The options that have no effect once a message has reached a broker."""
 MAX_LISTED_KINDS: Final = 5
 """The maximum number of kinds that one finding lists."""
+UNKNOWN_JOB: Final = "a job of "
+"""The start of the name for a job that a module may have, although its source does not show it."""
 
 
 def examine_jobs(settings: BaseSettings, *, with_project: bool = True) -> list[Finding]:
@@ -78,6 +82,17 @@ def examine_jobs(settings: BaseSettings, *, with_project: bool = True) -> list[F
         return list(dict.fromkeys(_JobChecker(paths, with_project).findings())) if paths.local else []
     except Exception as error:  # noqa: BLE001 - broken source code or import hooks must not keep a relay from starting
         return [NOT_CHECKED.found(f"the source of the jobs could not be read ({type(error).__name__})")]
+
+
+def check_runs_once(settings: BaseSettings) -> None:
+    """Raise `ConfigError` if one message would run a known function twice, and no `runs_twice` asks for that."""
+    paths = JobPaths(settings.sources)
+    try:
+        findings = list(_JobChecker(paths, with_project=False).check_duplicate_runs(only_known=True))
+    except Exception:  # noqa: BLE001 - `examine_jobs` reports source that cannot be read
+        return
+    if findings:
+        raise ConfigError([describe(finding) for finding in findings])
 
 
 def describe(finding: Finding) -> str:
@@ -103,7 +118,7 @@ class _JobChecker:
         self._needs_routes = with_project or bool(paths.routes)
 
     def findings(self) -> Iterator[Finding]:
-        yield from self._check_duplicate_runs()
+        yield from self.check_duplicate_runs()
         for job in (self._jobs | {job.function: job for job in self._project.jobs}).values():
             yield from self._check_job(job)
         for name, sink in self._local_sinks.items():
@@ -119,10 +134,11 @@ class _JobChecker:
             return {source.jobs[kind].function}
         name = handlers.get(kind) or next((name for pattern, name in handlers.items() if matches(pattern, kind)), None)
         if name is None:
-            return {f"a job of {module}" for module in source.opaque}
+            return {f"{UNKNOWN_JOB}{module}" for module in source.opaque}
         return {job.function for job in self._reader.named(name)} or {name}
 
-    def _check_duplicate_runs(self) -> Iterator[Finding]:
+    def check_duplicate_runs(self, *, only_known: bool = False) -> Iterator[Finding]:
+        """Yield each pair of paths to one function. `only_known` leaves out the jobs that no source shows."""
         duplicates: dict[tuple[Path, Path], dict[str, str]] = {}
         for kind in self._sample_kinds():
             for path, other_path in combinations(self._paths.of(kind), 2):
@@ -133,7 +149,8 @@ class _JobChecker:
                 arrives_twice = self._paths.are_both_taken(path, other_path, kind)
                 if arrives_twice and not any(matches(pattern, kind) for pattern in allowed_kinds):
                     for function in sorted(self._functions(path.sink, kind) & self._functions(other_path.sink, kind)):
-                        duplicates.setdefault((path, other_path), {}).setdefault(function, kind)
+                        if not (only_known and function.startswith(UNKNOWN_JOB)):
+                            duplicates.setdefault((path, other_path), {}).setdefault(function, kind)
         for (path, other_path), kinds in duplicates.items():
             functions = _abbreviate(f'{function} (kind "{kind}")' for function, kind in kinds.items())
             yield RUNS_TWICE.found(f"one message runs {functions} twice: in {path}, and in {other_path}")

@@ -18,6 +18,7 @@ from tests.servers.base import wait_until
 APPLICATION = """
 import json, os, signal, time
 from datetime import timedelta
+from decimal import Decimal
 from relay.jobs import current_message, job
 
 STARTED = []
@@ -61,6 +62,10 @@ def later():
 @job(expires_at=timedelta(minutes=1))
 def fresh(n):
     note(n)
+
+@job(max_attempts=1)
+def bill(price: Decimal, seats: int):
+    note(str(price * seats))
 
 @job(max_attempts=2)
 def divide(n):
@@ -170,10 +175,17 @@ def test_a_queue_that_the_file_lacks_is_named_and_its_jobs_wait(project):
     assert project.notes() == [1, 2]
 
 
-def test_a_route_beside_the_starter_s_is_named_by_every_command_and_the_file_still_runs(project):
-    assert project.apply(SLOW + '[[routes]]\nkind = "quick"\nsink = "slow"') == Facts("runs_twice ... job_runs_twice")
-    checked = project.relay.run("config", "check")
-    assert (checked.returncode, checked.stderr) == (0, Facts("queued_shop:quick ... job_runs_twice"))
+def test_a_second_route_to_a_job_is_refused_but_one_in_effect_still_runs(project):
+    route = '[[routes]]\nkind = "quick"\nsink = "slow"'
+    project.relay.configure(project.starter + SLOW + route)
+    for command in (("config", "check"), ("apply", "--yes")):
+        refused = project.relay.run(*command)
+        assert (refused.returncode, refused.stderr) == (2, Facts("queued_shop:quick ... runs_twice"))
+    assert project.conn.execute("select from relay.routes where sink = 'slow'").rowcount == 0
+    project.apply(SLOW + route, 'runs_twice = "quick"')
+    assert project.relay.run("config", "check").returncode == 0
+    # As after an upgrade: the database has the routes, and a host applies the file before it starts the relay.
+    assert project.apply(SLOW + route) == Facts("job_runs_twice")
     examined = project.relay.run("doctor", "--json")
     assert examined.returncode == 3
     assert "job_runs_twice" in [one["code"] for one in json.loads(examined.stdout)["findings"]]
@@ -194,6 +206,16 @@ def test_jobs_of_one_key_run_one_at_a_time_in_the_starter_s_sink(project):
     order = [int(note.split()[1]) for note in project.notes()[::2]]
     assert project.notes() == [f"{what} {n}" for n in order for what in ("begin", "end")]
     assert (order[:3], sorted(order)) == ([0, 1, 2], list(range(6)))
+
+
+def test_arguments_from_sql_follow_their_annotations(project):
+    project.apply()
+    project.insert("bill", {"price": "19", "seats": 2})
+    project.insert("bill", {"price": 19, "seats": "2"})
+    project.insert("bill", {"price": "19", "seats": "two"})
+    project.drain()
+    assert project.notes() == ["38", "38"]
+    assert project.conn.execute("select error from relay.dead").fetchall() == [(Facts("seats ... int"),)]
 
 
 def test_a_key_that_no_source_shows_is_named_once_by_an_unordered_sink(project):

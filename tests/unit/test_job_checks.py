@@ -4,7 +4,7 @@ import pytest
 
 from relay.config.load import load, load_base
 from relay.errors import ConfigError
-from relay.python_jobs.job_checks import examine_jobs
+from relay.python_jobs.job_checks import check_runs_once, examine_jobs
 from sinks.local.options import LocalOptions
 from sinks.local.source import UNKNOWN, find_job
 from tests.harness.facts import Facts
@@ -63,13 +63,20 @@ def codes():
         + local("b", 'handlers."*.paid" = "app.h:f"')
         + route("*", "a")
         + route("*", "b"),
-        local("a", 'jobs = "elsewhere"') + local("b") + route("*", "a") + route("report", "b"),
     ],
 )
 def test_one_function_that_gets_a_message_twice_is_a_problem(write, configuration):
     write(configuration, again="from .jobs import report")
     assert codes() == ["job_runs_twice"]
-    load(None, ENV)
+    settings = load(None, ENV)
+    with pytest.raises(ConfigError):
+        check_runs_once(settings)
+
+
+def test_a_module_without_source_that_may_run_a_job_twice_is_not_refused(write):
+    write(local("a", 'jobs = "elsewhere"') + local("b") + route("*", "a") + route("report", "b"))
+    assert codes() == ["job_runs_twice"]
+    check_runs_once(load(None, ENV))
 
 
 @pytest.mark.parametrize(
