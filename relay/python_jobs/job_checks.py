@@ -11,6 +11,7 @@ from itertools import combinations, permutations
 from typing import Final
 
 from relay.config.key_paths import nearest
+from relay.config.ordering import is_ordered
 from relay.config.settings import BaseSettings, SinkKeys
 from relay.errors import ConfigError
 from relay.python_jobs.job_paths import JobPaths, Local, Path
@@ -42,8 +43,10 @@ KEY_UNORDERED: Final = BuiltInKind.on_page(
     "job_key_unordered",
     "problem",
     "Jobs with one key run at the same time, and in any order.",
-    'Give the sink order = "key", and run relay apply. Or remove the key.',
-    when="A job has a `key`, in `@job` or in `using`, and its sink neither is ordered nor takes turns by keys.",
+    'Remove order = "none" from the sink, or from the sink that it consumes, and run relay apply. On SQS, use a FIFO '
+    "queue. Or remove the key.",
+    when='A job has a `key`, in `@job` or in `using`, but its sink is unordered, because of `order = "none"` or '
+    "because it consumes a broker that keeps no order. A sink whose `fair_by` uses the key is not reported.",
 )
 NOT_RUN: Final = BuiltInKind.on_page(
     "messages",
@@ -218,7 +221,7 @@ class _JobChecker:
         keys = self._local_sinks[sink].keys
         name = job.function.partition(":")[2]
         options = {*job.declared, *(option for job_name, option in self._project.used_options if job_name == name)}
-        if "key" in options and keys.order != "key" and "{key" not in (keys.fair_by or ""):
+        if "key" in options and is_ordered(self._paths.sources, sink) is False and "{key" not in (keys.fair_by or ""):
             yield KEY_UNORDERED.found(f'{job.function} has a key, but sink "{sink}" is not ordered')
         ignored_options = [option for option in OUTBOX_OPTIONS if option in options]
         if is_consumed and ignored_options:

@@ -43,6 +43,7 @@ class JobPaths:
     """The valid local sinks and routes of a configuration. Reading them needs no broker's library."""
 
     def __init__(self, sources: Sources) -> None:
+        self.sources = sources
         sources = sources.copy()
         for section in ("sinks", "routes"):
             sources.resolve((section,), needed=False)

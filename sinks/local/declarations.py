@@ -43,7 +43,7 @@ class Declarations:
             return Rewrite(options={"max_attempts": max(limits.max_attempts, message.attempts)})
         if message.key is not None and not self._has_warned_of_key:
             self._has_warned_of_key = True
-            text = 'jobs with one key can run at the same time, because the sink lacks order = "key"'
+            text = "jobs with one key can run at the same time, because the sink is not ordered"
             log.warning(text, code="job_key_unordered", sink=config.name, kind=message.kind)
         return None
 

@@ -67,6 +67,14 @@ def fresh(n):
 def bill(price: Decimal, seats: int):
     note(str(price * seats))
 
+@job
+def deposit(amount):
+    with open("balance") as file:
+        balance = int(file.read() or 0)
+    time.sleep(0.01)
+    with open("balance", "w") as file:
+        file.write(str(balance + amount))
+
 @job(max_attempts=2)
 def divide(n):
     note(n)
@@ -208,6 +216,18 @@ def test_jobs_of_one_key_run_one_at_a_time_in_the_starter_s_sink(project):
     assert (order[:3], sorted(order)) == ([0, 1, 2], list(range(6)))
 
 
+def test_no_addition_of_forty_jobs_with_one_key_is_lost(project):
+    project.relay.configure(project.starter + SLOW)
+    assert "order =" not in project.starter.replace("#order =", "")
+    project.relay("apply")
+    (project.folder / "balance").write_text("0")
+    with project.conn.transaction():
+        for _ in range(40):
+            project.jobs.deposit.using(key="account").enqueue(project.conn, 1)
+    project.drain()
+    assert (project.folder / "balance").read_text() == "40"
+
+
 def test_arguments_from_sql_follow_their_annotations(project):
     project.apply()
     project.insert("bill", {"price": "19", "seats": 2})
@@ -219,8 +239,7 @@ def test_arguments_from_sql_follow_their_annotations(project):
 
 
 def test_a_key_that_no_source_shows_is_named_once_by_an_unordered_sink(project):
-    project.starter = project.starter.replace('order = "key"', "")
-    project.apply()
+    project.apply(keys='order = "none"')
     for n in range(2):
         project.insert("quick", {"n": n}, key="k")
     run = project.relay.run("run", "--drain")
@@ -230,8 +249,7 @@ def test_a_key_that_no_source_shows_is_named_once_by_an_unordered_sink(project):
 
 @pytest.mark.parametrize("order", ["none", "key"])
 def test_a_plain_insert_gets_the_options_of_its_job_and_keeps_its_own(project, order):
-    project.starter = project.starter.replace('order = "key"', f'order = "{order}"')
-    project.apply()
+    project.apply(keys=f'order = "{order}"')
     project.insert("later")
     project.insert("later", key="own", priority="low", headers='{"team": "b"}')
     project.insert("fresh", {"n": 1})

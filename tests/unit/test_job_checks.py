@@ -101,6 +101,7 @@ def test_a_fan_out_to_other_functions_and_a_split_are_fine(write, configuration)
     assert codes() == []
 
 
+UNORDERED = 'order = "none"\n'
 KEYED = '@job(key="a")\ndef mail(): ...'
 QUEUED = 'SLOW = "slow"\n@job(queue=SLOW)\ndef mail(): ...'
 USING = {"views": "import app\napp.jobs.mail.using(key=str(1)).delay()"}
@@ -113,9 +114,11 @@ USING = {"views": "import app\napp.jobs.mail.using(key=str(1)).delay()"}
         (STARTER + local("slow"), {"jobs": QUEUED}, []),
         (STARTER + STREAM.replace("sinks.stream", "sinks.slow"), {"jobs": QUEUED}, ["job_queue_missing"]),
         (STARTER + local("slow", 'jobs = "app.b"'), {"jobs": QUEUED, "b": ""}, ["job_queue_missing"]),
-        (STARTER + ALL, {"jobs": KEYED}, ["job_key_unordered"]),
-        (STARTER + ALL, USING, ["job_key_unordered"]),
-        (STARTER + 'order = "key"\n' + ALL, {"jobs": KEYED}, []),
+        (STARTER + UNORDERED + ALL, {"jobs": KEYED}, ["job_key_unordered"]),
+        (STARTER + UNORDERED + ALL, USING, ["job_key_unordered"]),
+        (STREAM + UNORDERED + consumer("a") + route("*", "stream"), {"jobs": KEYED}, ["job_key_unordered"]),
+        (STREAM + consumer("a") + route("*", "stream"), {"jobs": KEYED}, []),
+        (STARTER + ALL, {"jobs": KEYED}, []),
         (STARTER + 'fair_by = "{key}"\n' + ALL, USING, []),
         (STARTER + 'order = "key"\n' + local("slow") + ALL, {"jobs": QUEUED, **USING}, []),
         (STARTER + route("mail", "jobs"), {}, ["job_not_run"]),
