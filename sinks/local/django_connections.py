@@ -10,7 +10,7 @@ again whether `django.db` has been imported.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
@@ -20,7 +20,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 from sinks.local.django_sessions import pool_of, reset_kept_session, reset_returned_sessions, set_up_kept_session
 from sinks.local.running import Interrupted
-from sinks.local.tenants import active_tenants, restore_tenants
+from sinks.local.tenants import NO_TENANTS, Tenants, active_tenants, restore_tenants
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -63,7 +63,7 @@ def call_with_checks(function: Callable[..., T], *arguments: object, keeps_tenan
         tenants = active_tenants()
     else:
         caller_transactions = []
-        tenants = {}
+        tenants = NO_TENANTS
     try:
         return function(*arguments)
     finally:
@@ -94,7 +94,7 @@ def check_connections() -> list[str]:
     return in_transaction
 
 
-def reset_connections(tenants: Mapping[str, tuple[Any, bool]], caller_transactions: Collection[str] = ()) -> None:
+def reset_connections(tenants: Tenants = NO_TENANTS, caller_transactions: Collection[str] = ()) -> None:
     """Remove what a function has left in this thread's connections: a transaction, a tenant, or a session's state.
 
     Args:

@@ -130,7 +130,7 @@ def _take_idle_connections() -> None:
 
 
 def _free_connections() -> None:
-    reset_connections({})
+    reset_connections()
     open_connections = [connection for connection in thread_connections() if connection.connection is not None]
     for connection in open_connections:
         if not connection.allow_thread_sharing:

@@ -81,6 +81,19 @@ async def overlapping(tenant):
     await everyone.wait()
     await sync_to_async(lambda: connection.cursor().execute("insert into visits values (%%s)", [tenant]))()
 """
+MULTITENANT_JOBS = """
+import django.db
+from django.conf import settings
+from relay.jobs import job
+
+settings.configure()
+from django_multitenant.utils import get_current_tenant, set_current_tenant
+
+@job
+def visit():
+    assert get_current_tenant() is None
+    set_current_tenant("a")
+"""
 
 
 def add_packages(outbox, *packages):
@@ -146,3 +159,8 @@ def test_async_jobs_that_overlap_keep_their_tenants(outbox):
     with outbox.relay():
         outbox.wait_until_empty(90)
     assert [outbox.sql(f"select tenant from {tenant}.visits") for tenant in tenants] == [[(one,)] for one in tenants]
+
+
+@pytest.mark.long
+def test_a_job_does_not_inherit_the_tenant_of_django_multitenant(outbox):
+    run_in_turn(outbox, MULTITENANT_JOBS, [("visit", "{}")] * 3, ["django-multitenant"])
