@@ -317,7 +317,7 @@ def test_a_crash_in_the_job_s_only_attempt_is_not_followed_by_another(project):
 
 
 def test_a_key_waits_for_the_last_attempt_of_a_plain_insert(project):
-    project.apply(keys='backoff = { base = "10ms" }')
+    project.apply(keys='backoff = { base = "10ms" }\nafter_dead = "skip"')
     for n in (0, 1, 0, 2):
         project.insert("divide", {"n": n}, key="k")
     with project.running():
