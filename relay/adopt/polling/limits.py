@@ -27,14 +27,18 @@ _UNCHANGED_BY_JSON: Final = frozenset({str, int})
 
 
 class SinkLimits:
-    """Checks a message's size and destination name without contacting the broker. Without a `sink`, all pass."""
+    """Checks a message's size and destination name without contacting the broker. Without a `sink`, all pass.
 
-    def __init__(self, sink: SinkSettings | None) -> None:
+    With `is_bridge`, no default limit is assumed: a bridge sends each row, and the broker may allow more.
+    """
+
+    def __init__(self, sink: SinkSettings | None, *, is_bridge: bool = False) -> None:
         self._sink = sink
         self._instance = None if sink is None else sink.sink_class(sink.config)
         self._max_bytes = 0
         if sink is not None and self._instance is not None:
-            largest = None if sink.large_payloads else self._instance.largest or DEFAULT_MAX_BYTES.get(sink.type)
+            assumed_bytes = None if is_bridge else DEFAULT_MAX_BYTES.get(sink.type)
+            largest = None if sink.large_payloads else self._instance.largest or assumed_bytes
             self._max_bytes = min(largest or sink.message_bytes, sink.message_bytes)
 
     def refusal(self, content: Content, headers: Mapping[str, Any]) -> str | None:

@@ -123,7 +123,7 @@ def skipped_rows(
     pages: Iterable[Sequence[dict[str, Any]]],
 ) -> Iterator[tuple[dict[str, Any], str]]:
     """Yield each row of `pages` that fails a check, with the reason. The arguments are as for `list_skipped`."""
-    limits = SinkLimits(sink)
+    limits = SinkLimits(sink, is_bridge=adoption.is_bridge)
     for page in pages:
         metadata = read_metadata(conn, adoption, [row["id"] for row in page] if adoption.stay_if else [])
         for row in page:

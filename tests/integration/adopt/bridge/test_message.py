@@ -46,6 +46,14 @@ def outbox(team, kafka):
     return Outbox(team, kafka)
 
 
+def test_a_large_row_goes_to_a_topic_that_accepts_it(outbox, kafka):
+    outbox.topic = kafka.new_topic(max_message_bytes=8_000_000)
+    outbox.create("payload jsonb not null", "(jsonb_build_object('text', repeat('x', 1100000)))")
+    assert outbox.init()[0] == 0
+    (record,) = outbox.delivered()
+    assert len(record.value) > 1_100_000
+
+
 def test_a_new_sink_states_a_codec_only_on_request(outbox):
     outbox.create("payload jsonb not null")
     outbox.init("--set=sink.client.compression.codec=zstd")
