@@ -77,10 +77,13 @@ class Row(NamedTuple):
     """None in an unordered sink."""
     send_limit: int | None = None
     """If the key is stuck, the highest message id of that key that may be sent (`upto` in `relay.stuck_keys`)."""
-    info: bytes | None = None
-    """The column `facts`, which holds a `ClaimInfo` as JSON. It is set only in the last row of a result, which is not a
-    message.
-    """
+    facts: bytes | None = None
+    """JSON: a message's `expires_at`, or the `ClaimInfo` in the last row of a result, which is not a message."""
+
+    @property
+    def expires_at(self) -> float | None:
+        """The time at which the message expires, in seconds since 1970. None if it never does, or has expired."""
+        return None if self.facts is None or self.expired else float(self.facts)
 
     @property
     def attempts(self) -> int:
@@ -263,7 +266,7 @@ class Claim:
     """
     sources: Sequence[Mapping[str, Any]] = ()
     """For a regrouped claim that is not stored yet, the claims that its messages come from. See `regrouping.py`."""
-    for_handlers: Callable[[Message, int | None], Message] | None = None
+    for_handlers: Callable[[Message, int | None, float | None], Message] | None = None
     """`ForHandlers.for_handlers` of the sink, if a local sink reads its broker. Otherwise None."""
     ordered: bool = False
     """True for a claim of an ordered sink, which owns whole shards. The fields below are used only then."""
@@ -311,7 +314,10 @@ class Claim:
     def add_job_headers(self) -> None:
         """Add the header that a local sink needs when it later consumes these messages from the broker."""
         if self.for_handlers is not None:
-            self.messages[:] = map(self.for_handlers, self.messages, map(attrgetter("max_attempts"), self.rows))
+            self.messages[:] = [
+                self.for_handlers(message, row.max_attempts, row.expires_at)
+                for message, row in zip(self.messages, self.rows, strict=True)
+            ]
 
     def drop_messages(self) -> None:
         """Empty the claim in memory, because its only message was deleted or has to wait."""

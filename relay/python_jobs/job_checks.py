@@ -66,7 +66,7 @@ OPTION_IGNORED: Final = BuiltInKind.on_page(
 )
 FINDING_KINDS: Final = (RUNS_TWICE, QUEUE_MISSING, KEY_UNORDERED, NOT_RUN, OPTION_IGNORED)
 
-OUTBOX_OPTIONS: Final = ("priority", "expires_at", "dedupe_key")
+OUTBOX_OPTIONS: Final = ("priority", "dedupe_key")
 """The options that have no effect once a message has reached a broker."""
 MAX_LISTED_KINDS: Final = 5
 """The maximum number of kinds that one finding lists."""

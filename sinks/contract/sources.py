@@ -128,6 +128,8 @@ class Record:
     crashes: int = 0
     """The number of consumers that had the record before, and neither acknowledged nor released it."""
     max_attempts: int | None = None
+    expires_at: float | None = None
+    """The time from which the job must not start, in seconds since 1970."""
     problem: str | None = None
     """The reason why the record cannot be read. `message` then has its raw content."""
     may_be_passed_over: bool = False
@@ -262,11 +264,16 @@ class ForHandlers:
     """False if the broker's format has no place for a message's key."""
 
     @classmethod
-    def for_handlers(cls, message: Message, max_attempts: int | None) -> Message:
-        """Return the message with the header `JOB`, unless the broker's format carries all its metadata anyway."""
+    def for_handlers(cls, message: Message, max_attempts: int | None, expires_at: float | None) -> Message:
+        """Return the message with the header `JOB`, unless the broker's format carries all its metadata anyway.
+
+        `expires_at` is in seconds since 1970.
+        """
         job: dict[str, Any] = {}
         if max_attempts is not None:
             job["max_attempts"] = max_attempts
+        if expires_at is not None:
+            job["expires_at"] = expires_at
         if message.key is not None and not cls.sends_keys:
             job["key"] = message.key
         if message.body is not None:

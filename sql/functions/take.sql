@@ -105,7 +105,8 @@ begin atomic
          case when o.due_at > o.created_at and o.last_error is null then o.due_at end,
          case when is_ordered then o.shard end,
          case when has_stuck_keys and o.key is not null then (select k.id from relay.send_limit(read_batch.sink, o.key) k) end,
-         null::json
+         -- A message's `facts` are its expiry in seconds since 1970. A further column would break the relays of older releases.
+         case when o.expires_at < '9999-01-01 00:00+00' then to_json(extract(epoch from o.expires_at)) end
     from relay.outbox o
    where o.ctid = any(ctids);
 end;

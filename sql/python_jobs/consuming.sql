@@ -29,6 +29,13 @@ select m.ordinal, o.*
 -- name: stored
 select stored_jobs.ordinal from ({python_jobs/consuming/find}) stored_jobs
 
+-- name: set_expiry
+-- For messages that this transaction has stored. Users hold grants on relay.store_job_failure, so its signature must not change.
+with stored_jobs as materialized ({python_jobs/consuming/find})
+update relay.outbox o
+   set expires_at = (select to_timestamp((%(expiries)s::float8[])[f.ordinal]) from stored_jobs f where f.row_ctid = o.ctid)
+ where o.ctid = any(array(select f.row_ctid from stored_jobs f))
+
 -- name: claim
 -- Claim messages that this transaction has stored, and return each with its position. Other workers see the rows and their claim
 -- together, so no lock is needed. In an ordered sink the claim is narrowed to its keys, as claims/claims/narrow_to_keys does, because

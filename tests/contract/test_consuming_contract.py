@@ -4,6 +4,7 @@ import json
 import time
 from collections import Counter
 from datetime import UTC, datetime
+from uuid import uuid4
 
 import pytest
 
@@ -55,6 +56,50 @@ def test_a_structured_cloudevent_is_unwrapped(shop, outbox):
 @brokers("kafka", core=())
 def test_a_binary_cloudevent_in_a_transaction_is_unwrapped_and_its_marker_is_no_lag(shop, outbox):
     assert_same_as_from_the_table(shop(orders={"envelope": "cloudevents", "exactly_once": True}), outbox)
+
+
+@brokers("sqs")
+def test_a_text_that_an_older_relay_left_in_base64_is_the_same_body(shop, broker, elasticmq):
+    shop = shop()
+    texts = {"message_id": str(uuid4()), "kind": "a", "content-encoding": "base64", "relay.job": '{"body":true}'}
+    attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
+    elasticmq.boto().send_message(
+        QueueUrl=shop.broker.sink["queue"], MessageBody="MTAwMQ==", MessageAttributes=attributes
+    )
+    shop.outbox.insert(payload=None, body=b"1001")
+    assert shop.outbox.run_relay("run", "--drain").returncode == 0
+    assert [(note["data"], note["is_body"], note["headers"]) for note in shop.notes()] == [("1001", True, {})] * 2
+
+
+@brokers(core=("redis",))
+@pytest.mark.parametrize("ordered", [False, True])
+def test_a_message_that_expires_in_the_broker_does_not_run_or_block_its_key(shop, outbox, broker, ordered):
+    shop = shop(ordered=ordered)
+    shop.write({"n": 0}, key="a", expires_at="infinity")
+    with outbox.relay("--sink", "orders"):
+        ((soon,),) = outbox.sql("select now() + interval '3 s'")
+        shop.write({"n": 1}, {"n": 2}, key="a", expires_at=soon)
+        shop.write({"n": 3}, key="a", expires_at="2999-01-01")
+        outbox.wait_until_empty()
+    wait_until(lambda: outbox.sql("select now() > %s", soon) == [(True,)])
+    with outbox.relay("--sink", "billing"):
+        shop.wait_for(2)
+        shop.wait_until_finished()
+    assert sorted(shop.numbers("begun")) == [0, 3]
+    assert [note["headers"] for note in shop.notes()] == [{}, {}]
+    assert outbox.sql("select expired, expires_at from relay.dead") == [(True, soon)] * 2
+
+
+@brokers("redis")
+def test_a_job_keeps_its_expiry_in_the_outbox(shop, outbox):
+    shop = shop(short_lease=True)
+    expiry = datetime(2999, 1, 1, tzinfo=UTC)
+    shop.write({"n": 0, "until": "go"}, expires_at=expiry)
+    shop.write({"n": 1, "defers": True}, kind="order.deferred", expires_at=expiry)
+    with outbox.relay():
+        wait_until(lambda: outbox.count("sink = 'billing' and expires_at = %s", expiry) == 2)
+        shop.touch("go")
+        shop.wait_for(1)
 
 
 @brokers()

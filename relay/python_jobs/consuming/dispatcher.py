@@ -162,6 +162,9 @@ class Dispatcher:
             return Action.DROP, lease
         if job.is_set_aside or record.problem or record.crashes >= SUSPECT_CRASHES:
             return Action.STORE, lease
+        if record.expires_at is not None and record.expires_at <= time.time() + START_WITHIN_S:
+            # The job may expire before it starts. The outbox decides that by the database's clock.
+            return Action.STORE, lease
         may_wait = key is not None and self._free_keys.get(key) is not lease and self._store.may_wait(key, lease)
         if may_wait or record.may_be_repeated:
             return Action.ASK, lease

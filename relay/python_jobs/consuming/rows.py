@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.claims.outcomes import sanitize, validate
 from relay.claims.settlement import UNCOUNTED_RETRY_S
 from relay.config.settings import SinkSettings
@@ -85,6 +86,15 @@ class ParamsBuilder:
         messages = [job.message for job in jobs]
         keys = [message.key if message.key is None or is_storable(message.key) else None for message in messages]
         return {**self._common_params, "keys": keys, "digests": [_digest_of(message) for message in messages]}
+
+
+def set_expiry(conn: psycopg.Connection[Any], builder: ParamsBuilder, jobs: Sequence[FetchedJob]) -> None:
+    """Give their `expires_at` to jobs that this transaction has stored."""
+    if expiring_jobs := [job for job in jobs if job.record.expires_at is not None]:
+        expiries = [float(job.record.expires_at or 0) for job in expiring_jobs]
+        conn.execute(
+            statement("python_jobs/consuming/set_expiry"), builder.find_params(expiring_jobs) | {"expiries": expiries}
+        )
 
 
 def is_storable(key: str) -> bool:

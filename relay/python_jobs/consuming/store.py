@@ -22,7 +22,7 @@ from relay.database.connection import Database
 from relay.errors import RelayError
 from relay.python_jobs.consuming.delays import MAX_DELAY_S
 from relay.python_jobs.consuming.fetched import FetchedJob
-from relay.python_jobs.consuming.rows import ParamsBuilder, is_refused, is_storable
+from relay.python_jobs.consuming.rows import ParamsBuilder, is_refused, is_storable, set_expiry
 from relay.python_jobs.consuming.takeovers import Takeover, Takeovers
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
@@ -258,9 +258,15 @@ class Store:
             return
         started_at = time.monotonic()
         rows = [self._params_builder.row_of(job, job.outcome) for job in jobs]
-        results = self._database.query(
-            statement("python_jobs/consuming/store"), self._params_builder.store_params(rows)
-        )
+        sql = statement("python_jobs/consuming/store")
+        params = self._params_builder.store_params(rows)
+        if all(job.record.expires_at is None for job in jobs):
+            results = self._database.query(sql, params)  # A single statement saves round trips.
+        else:
+            with self._database.transaction() as conn:
+                results = conn.execute(sql, params).fetchall()
+                stored_jobs = [job for job, result in zip(jobs, results, strict=True) if result == ("stored",)]
+                set_expiry(conn, self._params_builder, stored_jobs)
         self._metrics.took("settle", self._settings.name, started_at)
         self._report(rows, [result for (result,) in results])
 

@@ -26,7 +26,7 @@ from relay.database.connection import Database
 from relay.delivery.leases import extend_claims
 from relay.errors import RelayError
 from relay.python_jobs.consuming.fetched import FetchedJob
-from relay.python_jobs.consuming.rows import ParamsBuilder, is_refused
+from relay.python_jobs.consuming.rows import ParamsBuilder, is_refused, set_expiry
 from sinks.base import Cancellation
 from sinks.contract.sources import BrokerLease
 from sinks.runtime.scheduling.jobs import ScheduledCall
@@ -116,7 +116,9 @@ class Takeovers:
             if rows
             else []
         )
-        return [job for job, result in zip(jobs, results, strict=True) if result == ("stored",)]
+        stored_jobs = [job for job, result in zip(jobs, results, strict=True) if result == ("stored",)]
+        set_expiry(conn, self._params_builder, stored_jobs)
+        return stored_jobs
 
     def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> tuple[Claim, list[FetchedJob]]:
         """Return the claim, and the jobs in the order of its messages, which may differ from the order of `jobs`."""
@@ -125,8 +127,8 @@ class Takeovers:
         claim_params = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
         params = self._params_builder.find_params(jobs) | claim_params
         result_rows = conn.execute(statement("python_jobs/consuming/claim"), params, binary=True).fetchall()
-        # The jobs have started, so a hold no longer applies to them.
-        rows = [Row(*columns)._replace(hold=None) for _, *columns in result_rows]
+        # The jobs have started, so neither a hold nor their expiry stops them.
+        rows = [Row(*columns)._replace(hold=None, expired=None) for _, *columns in result_rows]
         if not rows or len(rows) != len(jobs) or any(row.must_wait for row in rows):
             raise _Unclaimable
         claim = Claim(token, settings.name, rows, messages_of(rows, {}), time.time_ns() // 1000, payload_bytes(rows))

@@ -15,7 +15,7 @@ from sinks.contract.sources import JOB, UNREADABLE, BrokerLease, Record
 from sinks.references import REFERENCE
 from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, JSON_EVENT
 from sinks.shared.envelopes.json_events import Event, Malformed, is_json, read_event
-from sinks.wire import header_text
+from sinks.wire import header_text, is_number
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
@@ -96,7 +96,7 @@ def record_of(
     # The id is negative so that it matches no outbox row. It is as unique and as stable as the `message_id`.
     numeric_id = -(message_id.int & _ID_BITS)
     values = (numeric_id, kind, job.get("key", key), payload, body, headers, message_id, 1, created_us, ())
-    return Record(tuple.__new__(Message, values), lease, position, 0, job.get("max_attempts"))
+    return Record(tuple.__new__(Message, values), lease, position, 0, job.get("max_attempts"), job.get("expires_at"))
 
 
 def plain_record(
@@ -209,7 +209,10 @@ def _pop_job_header(headers: dict[str, Any]) -> dict[str, Any]:
         return {}
     job: dict[str, Any] = json.loads(headers.pop(JOB))
     attempts = job.get("max_attempts", 1)
-    if not (isinstance(job.get("key", ""), str) and type(attempts) is int and 0 < attempts < 2**31):
+    expires_at = job.get("expires_at", 0)
+    has_valid_attempts = type(attempts) is int and 0 < attempts < 2**31
+    has_valid_expiry = is_number(expires_at) and 0 <= expires_at < _LAST_MS / 1000
+    if not (isinstance(job.get("key", ""), str) and has_valid_attempts and has_valid_expiry):
         raise Unreadable(f'its header "{JOB}" is malformed')
     for name in job.get("json", ()):
         if isinstance(headers.get(name), str):

@@ -148,6 +148,7 @@ BY_HAND = [
         "python_jobs/consuming/waiting",
         "python_jobs/consuming/stored",
         "python_jobs/consuming/claim",
+        "python_jobs/consuming/set_expiry",
         "delivery/running/delete_message",
         "delivery/running/withdraw_message",
         "delivery/running/lock_message",
@@ -181,6 +182,7 @@ VALUES = {
     "rows": 100,
     "keys": ["hot"],
     "digests": ["0"],
+    "expiries": [2e9],
     "group": "0",
     "places": ["(0,1)"],
 }
