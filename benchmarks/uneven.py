@@ -42,7 +42,7 @@ def main():
     with server() as postgres, run_receiver() as receiver, run_stub() as sqs:
         receiver.answer = lambda request: work(**json.loads(request.body)) or 204
         sqs.on_send = answer_call
-        webhook = {"type": "http", "url": receiver.url}
+        webhook = {"type": "http", "url": receiver.url, "order": "none"}
         for name, sink, *times in [
             ("webhook", webhook),
             ("ordered webhook", webhook | {"order": "key"}),

@@ -46,10 +46,8 @@ def follow(page: str, outbox: Outbox, folder: Path, redis_url: str) -> str:
     if "--celery" in init_options(page):
         name = set_up(page, outbox, folder, redis_url)
     else:
-        order = "key" if 'order = "key"' in (PAGES / f"{page}.md").read_text() else "none"
-        (folder / "relay.toml").write_text(
-            f'[sinks.jobs]\ntype = "redis-stream"\nurl = "{redis_url}"\nstream = "{{kind}}"\norder = "{order}"\n'
-        )
+        sink = f'[sinks.jobs]\ntype = "redis-stream"\nurl = "{redis_url}"\nstream = "{{kind}}"\n'
+        (folder / "relay.toml").write_text(sink)
         name = set_up(page, outbox, folder, "--sink", "jobs")
     done = outbox.run_relay("cutover", "set", name, "100")
     assert done.returncode == 0, done.stderr

@@ -53,7 +53,7 @@ class Destination(ABC):
         self.shards: int = keys.get("shards", 0)
         """0: unordered."""
         self.strict = keys.get("strict", False)
-        self.blocks = keys.get("after_dead") == "block"
+        self.blocks = self.shards > 0 and keys.get("after_dead") != "skip"
         self._keys = keys
 
     @property
@@ -78,7 +78,7 @@ class Destination(ABC):
 
     def keys(self) -> dict[str, Any]:
         """Its keys, as all relays have them."""
-        order = {"order": "key", "shards": self.shards} if self.ordered else {}
+        order = {"order": "key", "shards": self.shards} if self.ordered else {"order": "none"}
         return {**self._keys, **order, "max_attempts": 4 if self.may_die else PATIENT}
 
     @abstractmethod

@@ -82,15 +82,13 @@ def test_limits(system: System, queue: Queue, monkeypatch: pytest.MonkeyPatch) -
     assert queue.codes() == ["sqs_in_flight"]
 
 
-def test_dead_letters_and_order(queue: Queue) -> None:
+def test_dead_letters(queue: Queue) -> None:
     queue.set(RedrivePolicy=queue.policy(1))
     queue.cures("sqs_dead_letter_policy", "after one receive")
     queue.sqs.delete_queue(QueueUrl=queue.dead)
     queue.system.doctor().one("sqs_dead_letter_policy", "does not exist")
     queue.set(RedrivePolicy="")
     assert queue.codes() == ["sqs_no_dead_letter_queue"]
-    queue.configure(order="key")
-    assert "sqs_unordered" in queue.codes()
 
 
 def test_visibility_and_missing_queues(system: System, elasticmq: ElasticMq) -> None:

@@ -98,7 +98,7 @@ def test_key_over_several_queues_stops_at_its_first_failure(sqs_stub: SqsStub) -
 
 
 def test_standard_queue_hands_a_key_over_in_order(sqs_stub: SqsStub) -> None:
-    with opened(sqs_stub.client, ordered=True) as sink:
+    with opened(sqs_stub.client, queue="{header.queue:orders}", ordered=True) as sink:
         assert send(sink, numbered(60, 3)) == [DELIVERED] * 60
     found: defaultdict[int, list[int]] = defaultdict(list)
     for body in map(int, sqs_stub.bodies()):

@@ -110,13 +110,13 @@ def test_a_comparison_that_hangs_is_given_up(team, kafka, monkeypatch):
 
 def test_a_key_whose_order_the_sink_does_not_keep_is_reported(team, sqs_stub):
     team.sql(OUTBOX)
-    sink = section("sinks.events", {"type": "sqs", "queue": "orders.fifo", "client": dict(sqs_stub.client)})
-    team.relay.configure(sink)
+    keys = {"type": "sqs", "queue": "orders.fifo", "order": "none", "client": dict(sqs_stub.client)}
+    team.relay.configure(section("sinks.events", keys))
     warning = Facts('aggregate_id ... order = "key"')
     assert warning in team.relay.json("adopt", "plan")["plans"][0]["questions"]
     assert warning in team.init("--sink=events", "--accept=message", table="outbox")[1]["warnings"]
     assert team.findings()["adoption_sink_unordered"]["what"] == warning
-    team.relay.configure(team.file.read_text().replace(sink, f'{sink}order = "key"\n'))
+    team.relay.configure(team.file.read_text().replace('order = "none"', ""))
     assert "adoption_sink_unordered" not in team.findings()
 
 

@@ -73,7 +73,7 @@ def test_streams_of_a_cluster_in_an_envelope(outbox: Outbox) -> None:
         cutover.add(900)
         cutover.drain()
         report = cutover.verify()
-        assert (report["clean"], report["delivered"], report["out_of_order"]) == (True, 900, None)
+        assert (report["clean"], report["delivered"], report["out_of_order"]) == (True, 900, 0)
     done = outbox.run_relay("verify", "jobs")
     assert done.returncode == 1
     assert done.stderr == Facts('nothing was verified ... sink "main"')

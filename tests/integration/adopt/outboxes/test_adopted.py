@@ -221,7 +221,7 @@ def test_the_plan_sends_debeziums_table_to_its_guide_and_leaves_a_queue_of_jobs_
     )
     plan, keys = shop.plan("box")
     assert ("guides/debezium.md" in plan["warning"], keys["key"]) == (True, "aggregateid")
-    assert tomllib.loads(plan["configuration"])["sinks"]["box"]["order"] == "key"
+    assert tomllib.loads(plan["configuration"])["sinks"]["box"]["type"] == "kafka"
     shop.create("create table jobs (id bigserial primary key, kind text, payload jsonb, run_at timestamptz)")
     plan, keys = shop.plan("jobs")
     assert (plan["warning"], "native_workers" in keys) == (None, False)

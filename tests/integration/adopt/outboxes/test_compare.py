@@ -231,7 +231,7 @@ def test_an_order_that_shuffles_keys_or_leaves_ties_fails(team, order):
     team.poll()
     team.configure(adoption=f'order = ["{order}"]')
     assert (causes(team), "write_order" in team.result["not_checked"]) == ({"order": None}, True)
-    team.configure(without='order = "key"')
+    team.configure(sink='order = "none"')
     assert team.compare()[1]["unordered"]["setting"] == 'order = "key"'
 
 

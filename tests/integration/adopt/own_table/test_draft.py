@@ -98,8 +98,8 @@ def test_it_leaves_open_which_rows_wait_if_nothing_tells(shop):
         ("textbook", ["--sink-type", "sqs"], {"type": "sqs"}),
         ("textbook", ["--sink-type", "celery"], {"type": "celery"}),
         ("textbook", ["--sink-type", "bullmq"], {"type": "bullmq"}),
-        ("outbox", ["--sink-type", "redis-stream"], {"type": "redis-stream", "order": "key"}),
-        ("outbox", [], {"type": "kafka", "order": "key"}),
+        ("outbox", ["--sink-type", "redis-stream"], {"type": "redis-stream"}),
+        ("outbox", [], {"type": "kafka"}),
     ],
 )
 def test_its_sink_is_valid(shop, table, arguments, wanted):
