@@ -54,8 +54,8 @@ class DatabaseUnavailable(RelayError):
     """The database cannot be reached or refuses to work now. Trying again later may help."""
 
 
-class DatabaseFull(DatabaseUnavailable):
-    """The server, the database, the role or a pooler has reached its limit of connections."""
+class ConnectionRefused(DatabaseUnavailable):
+    """A new connection was refused, perhaps at a limit of connections. Those that are open may still work."""
 
 
 class DatabaseTooSlow(DatabaseUnavailable):

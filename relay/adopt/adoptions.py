@@ -37,9 +37,10 @@ class DatabaseFactory(Protocol):
     """Creates a separate database connection, whose application name includes `what`.
 
     `brief` is true for a connection whose statements are planned for their parameter values; see `Database`.
+    `is_essential` is true for one without which no row moves.
     """
 
-    def __call__(self, what: str, *, brief: bool) -> Database: ...
+    def __call__(self, what: str, *, brief: bool, is_essential: bool = False) -> Database: ...
 
 
 class Adoptions:
@@ -82,7 +83,7 @@ class Adoptions:
                 continue
             self._movers[name] = Mover(
                 adoption,
-                database(f"adopt {name}", brief=True),
+                database(f"adopt {name}", brief=True, is_essential=True),
                 CutoverRollout,
                 wait=wait,
                 moved=moved,

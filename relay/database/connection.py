@@ -24,6 +24,7 @@ from relay.basics.statements import statement
 from relay.database.backends import Backend, Backends
 from relay.database.failures import Role, TooLate, not_connected, translated
 from relay.database.session import codec_of, conninfo, replace_unencodable_characters
+from relay.errors import ConnectionRefused
 from relay.runtime.liveness import expect_progress_within
 
 EPOCH_2000_US = 946_684_800_000_000
@@ -115,6 +116,7 @@ class Database:
         backends: the limit on backends that the process's connections share. Those connections must have distinct
             names. By default, this connection has its own limit.
         is_shared: True in a pool, where the name changes.
+        on_attempt: called after each attempt to connect, with this object, and whether it was refused.
     """
 
     def __init__(
@@ -129,7 +131,9 @@ class Database:
         origin: str | None = None,
         backends: Backends | None = None,
         is_shared: bool = False,
+        on_attempt: Callable[[Database, bool], None] | None = None,
     ) -> None:
+        self._on_attempt = on_attempt
         self._backends = backends or Backends()
         self._url = url
         self._origin = origin
@@ -252,15 +256,20 @@ class Database:
             try:
                 self._conn = self._backends.connect(self._identity, self._connect, self.timeout)
             except psycopg.Error as error:
-                raise not_connected(error, self._required_role, self._origin) from error
+                failure = not_connected(error, self._required_role, self._origin)
+                if self._on_attempt:
+                    self._on_attempt(self, isinstance(failure, ConnectionRefused))
+                raise failure from error
             self.connections += 1
+            if self._on_attempt:
+                self._on_attempt(self, False)
         return self._conn
 
     def _connect(self) -> Connection:
         try:
             conn = self._open()
         except psycopg.OperationalError as error:
-            # The errors of PgBouncer and RDS Proxy for the startup parameter `options`.
+            # The errors of PgBouncer and RDS Proxy for the startup parameter `options`. They are never translated.
             if self.pooled or not re.search(r"unsupported startup parameter|RDS Proxy .* option", str(error)):
                 raise
             self.pooled = True

@@ -7,7 +7,14 @@ from typing import Final, Literal
 
 import psycopg
 
-from relay.errors import ActionRequired, DatabaseFull, DatabaseTooSlow, DatabaseUnavailable, RelayError, SchemaMismatch
+from relay.errors import (
+    ActionRequired,
+    ConnectionRefused,
+    DatabaseTooSlow,
+    DatabaseUnavailable,
+    RelayError,
+    SchemaMismatch,
+)
 
 # SQLSTATE classes and codes of a restart, a fail-over, a time-out, a conflict, an overload.
 TRANSIENT_CLASSES = ("08", "40", "53", "57", "58")
@@ -36,7 +43,7 @@ _MEMBER_REMEDY: Final = (
 _BAD_VALUE: Final = re.compile(
     r'invalid "?(\w+)"? value: |invalid integer value .* for connection option "(\w+)"|bad value for (\w+): '
 )
-# The refusals of PostgreSQL and PgBouncer at a limit of connections. A failed attempt to connect has no SQLSTATE.
+# The refusals of PostgreSQL and PgBouncer at a limit of connections.
 _CONNECTION_LIMIT: Final = re.compile(
     r"too many (connections|clients)|remaining connection slots|no more connections allowed"
 )
@@ -105,20 +112,25 @@ def _foreign_trigger_function(error: psycopg.Error, state: str) -> str | None:
 
 
 def not_connected(error: psycopg.Error, needs: Role, origin: str | None) -> RelayError:
-    """Return the `RelayError` for a failed connection attempt, with advice that is chosen by the error's text.
+    """Return the `RelayError` for a failed connection attempt.
+
+    A refusal has no SQLSTATE, and its text is in the server's language. So the text only chooses the advice.
 
     Args:
         origin: the file and key, or the variable, that the address came from. With None there is no advice.
     """
     relay_error = translated(error, needs)
     text = str(relay_error)
+    has_timed_out = isinstance(error, TooLate | psycopg.errors.ConnectionTimeout)
+    if isinstance(relay_error, DatabaseUnavailable) and error.sqlstate is None and not has_timed_out:
+        relay_error = ConnectionRefused(text)
     if match := _BAD_VALUE.search(text):
         name = "".join(match.groups(""))
         return type(relay_error)(
             f'the parameter "{name}" has an invalid value; correct {origin or "the connection string"}'
         )
     if _CONNECTION_LIMIT.search(text):
-        return DatabaseFull(f"{text}; raise that limit, or let other clients take fewer connections")
+        return type(relay_error)(f"{text}; raise that limit, or let other clients take fewer connections")
     if origin is None:
         return relay_error
     if "no password supplied" in text:

@@ -6,7 +6,9 @@ that no sink can delay it. A thread with few statements, such as the heartbeat, 
 connection, its *host*. A guest opens its dedicated connection only if the host stays busy.
 
 If the server refuses further connections, every thread borrows an open connection, so a process that could claim a
-message can also renew its lease. A borrowed connection keeps its own statement timeout on the server.
+message can also renew its lease. A borrowed connection keeps its own statement timeout on the server. Nothing is
+delivered if there is none to borrow, or if an adoption, which cannot borrow, has none. The process then *needs room*:
+the pool keeps only one connection, and the listener gives up its own.
 
 `psycopg_pool` does not fit: it connects in threads of its own, which hides the cause of a failure from the worker, and
 bypasses `backends.py`.
@@ -26,7 +28,7 @@ from typing import Any, Final, LiteralString
 import psycopg
 
 from relay.database.connection import Connection, Database
-from relay.errors import DatabaseFull, DatabaseUnavailable
+from relay.errors import ConnectionRefused, DatabaseUnavailable
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
@@ -73,6 +75,9 @@ class Pool:
         self._busy_by_sink: Counter[str] = Counter()
         self._waiting: list[_Request] = []
         self._refused_at = -math.inf
+        self._is_locked_out = False
+        """True from a refusal that left no connection to borrow, until one is open."""
+        self._refused_outsiders: set[Database] = set()
         self._log_timer = Interval(LOG_INTERVAL_S)
 
     def add_owned(self, database: Database) -> None:
@@ -104,6 +109,9 @@ class Pool:
         with self._lock:
             self._idle[database] = user
             self._adjust_busy_count(user, -1)
+            if database.is_open:
+                self._is_locked_out = False
+            self._make_room()
             self._grant()
 
     def _grant(self) -> None:
@@ -113,15 +121,43 @@ class Pool:
                 request.database = database
                 request.granted.set()
 
-    def note_refusal(self, error: DatabaseFull) -> bool:
-        """Record that the server is at its connection limit. Return whether an open connection can be borrowed."""
+    @property
+    def needs_room(self) -> bool:
+        """True while delivery waits for a connection that the server has refused. Any thread may read this."""
+        return self._is_locked_out or bool(self._refused_outsiders)
+
+    def note_attempt(self, outsider: Database, was_refused: bool) -> None:
+        """Record an attempt to open a connection that delivery needs, and that is not in the pool."""
+        with self._lock:
+            if was_refused:
+                self._refused_outsiders.add(outsider)
+            else:
+                self._refused_outsiders.discard(outsider)
+            self._make_room()
+
+    def _make_room(self) -> None:
+        if not self._refused_outsiders:
+            return
+        open_connections = [connection for connection in (*self._shared, *self._owned) if connection.is_open]
+        # Keep the longest timeout, because a short one suits no worker.
+        open_connections.sort(key=lambda connection: connection.timeout)
+        for connection in open_connections[:-1]:
+            if connection in self._idle:
+                connection.close()
+
+    def note_refusal(self) -> bool:
+        """Record that the server has refused a connection. Return whether an open connection can be borrowed."""
         with self._lock:
             self._refused_at = time.monotonic()
             can_borrow = self._must_borrow()
-            should_log = can_borrow and self._log_timer.fire()
-        if should_log:
-            log.warning("threads take turns on the open connections", code="connections_scarce", reason=str(error))
+            self._is_locked_out = not can_borrow
         return can_borrow
+
+    def log_scarcity(self, refusal: str) -> None:
+        with self._lock:
+            should_log = self._log_timer.fire()
+        if should_log:
+            log.warning("threads take turns on the open connections", code="connections_scarce", reason=refusal)
 
     def close_last(self, user: PooledDatabase) -> None:
         """Close the free connections that this user was the last to use, unless others have to borrow them."""
@@ -136,7 +172,7 @@ class Pool:
                 self._idle[database] = None
 
     def _must_borrow(self) -> bool:
-        is_full = time.monotonic() < self._refused_at + BORROW_S
+        is_full = bool(self._refused_outsiders) or time.monotonic() < self._refused_at + BORROW_S
         return is_full and any(connection.is_open for connection in (*self._shared, *self._owned))
 
     def _take(self, user: PooledDatabase, *, waits_for_preferred: bool) -> Database | None:
@@ -214,6 +250,8 @@ class PooledDatabase(Database):
         self.last: Database | None = None
         """The connection that this user holds, or held last."""
         self._has_failed = False
+        self._refusal: str | None = None
+        """The server's error, if this user has had to borrow the connection that it holds."""
         self._pool = pool
         self._pinned: Database | None = None
         self._connect_counts: dict[Database, int] = {}
@@ -234,12 +272,16 @@ class PooledDatabase(Database):
         self._pinned = database = self._take_open()
         try:
             yield database
+            # Only a borrowed connection that works tells a limit of connections from an outage.
+            if self._refusal:
+                self._pool.log_scarcity(self._refusal)
         finally:
             self._has_failed = database.has_lost_backend
             self._pinned = None
             self._pool.release(self, database)
 
     def _take_open(self) -> Database:
+        self._refusal = None
         while True:
             database = self._pool.take(self)
             try:
@@ -247,8 +289,9 @@ class PooledDatabase(Database):
             except BaseException as error:
                 self._has_failed = self._has_failed or database.has_lost_backend
                 self._pool.release(self, database)
-                if not (isinstance(error, DatabaseFull) and self._pool.note_refusal(error)):
+                if not (isinstance(error, ConnectionRefused) and self._pool.note_refusal()):
                     raise
+                self._refusal = str(error)
             else:
                 return database
 

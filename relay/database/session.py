@@ -44,8 +44,6 @@ def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) 
     url_params = conninfo_to_dict(url)
     defaults: dict[str, Any] = {
         "application_name": name,
-        # Payloads must be sent as UTF-8, regardless of the role's or the database's default.
-        "client_encoding": "UTF8",
         "connect_timeout": max(2, round(min(timeout, 10))),
         "keepalives_idle": 10,
         "keepalives_interval": 5,
@@ -56,7 +54,9 @@ def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) 
             str(url_params.pop("options")) if "options" in url_params else _default_options(url_params.get("service"))
         )
         defaults["options"] = " ".join(filter(None, [user_options, *OPTIONS, "" if brief else PLANNED_ONCE]))
-    return make_conninfo("", **{**defaults, **url_params})
+    # Payloads are forwarded as the server sends them, and consumers expect UTF-8. This parameter also overrides the
+    # environment, `options`, and the defaults of the role and the database.
+    return make_conninfo("", **{**defaults, **url_params, "client_encoding": "UTF8"})
 
 
 def _default_options(service: str | int | None) -> str:

@@ -91,6 +91,7 @@ class Context:
         brief: bool = False,
         listen: bool = False,
         is_shared: bool = False,
+        is_essential: bool = False,
     ) -> Database:
         """Return a new connection, which opens at its first use.
 
@@ -102,6 +103,7 @@ class Context:
                 values (see `Database`).
             listen: use `listen_url`, which bypasses a pooler.
             is_shared: True for the pool's connections, which may all have the same purpose.
+            is_essential: True if delivery needs this connection, so that others must make room for it.
         """
         database = self.settings.database
         return Database(
@@ -113,4 +115,5 @@ class Context:
             origin=self.settings.database_origin(listen=listen),
             backends=self._backends,
             is_shared=is_shared,
+            on_attempt=self.pool.note_attempt if is_essential else None,
         )

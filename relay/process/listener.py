@@ -17,7 +17,7 @@ from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.failures import translated
 from relay.database.poolers import keeps_backend
-from relay.errors import ActionRequired, RelayError
+from relay.errors import ActionRequired, DatabaseUnavailable, RelayError
 from relay.process.context import Context
 from relay.process.watches import Watches
 from relay.runtime.log import log
@@ -152,6 +152,8 @@ class Listener:
             except psycopg.Error as error:
                 self._fall_back_to_polling(backoff, str(translated(error)))
             self._shutdown.wait(backoff.next())
+            while self._context.pool.needs_room and not self._shutdown.is_set():
+                self._shutdown.wait(CHECK_INTERVAL_S)
         self._database.close()
 
     def _listen(self, backoff: Backoff) -> None:
@@ -257,6 +259,8 @@ class Listener:
 
     def _receive(self, conn: psycopg.Connection[Any], seconds: float) -> set[str]:
         """Return the sinks that the pending notifications name. Wait up to `seconds` if none is pending."""
+        if self._context.pool.needs_room:
+            raise DatabaseUnavailable("the database refuses a connection for delivery, so the listener closes its own")
         # psycopg does not allow a handler together with `notifies()`.
         conn.remove_notify_handler(self._on_notification)
         notifications = list(conn.notifies(timeout=0.0 if self._payloads else seconds, stop_after=1))

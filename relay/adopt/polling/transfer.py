@@ -394,10 +394,13 @@ def is_job_error(error: Exception) -> bool:
 
 
 def error_summary(error: BaseException) -> str:
-    """Return the database's error message up to its first colon, as the rest may quote the job, and the SQLSTATE.
+    """Return a description of the database's error that does not quote the job, and the SQLSTATE.
 
     An error without a SQLSTATE is taken for an encoding error, and gets a fixed text.
     """
+    if isinstance(error, psycopg.DataError) and error.sqlstate:
+        # The message may quote a value, at a place that depends on the error and on the server's language.
+        return f"{type(error).__name__} ({error.sqlstate})"
     if isinstance(error, psycopg.Error) and error.sqlstate:
         return f"{(error.diag.message_primary or '').partition(':')[0]} ({error.sqlstate})"
     return "it has text that the database cannot store"

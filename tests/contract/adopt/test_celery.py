@@ -99,7 +99,7 @@ class TestCelery(CelerySide, Described):
         conn.execute("update kombu_message set version = 32767 where id = %s", [int(ids.pop(2))])
         self.move_all(beside)
         assert self.ids(conn) == ids
-        assert [one["reason"] for one in beside.shown()["staying"]] == [Facts("finish ... smallint ... 22003")]
+        assert [one["reason"] for one in beside.shown()["staying"]] == [Facts("finish ... 22003")]
 
     def _replace(self, conn: Conn, native_id: str, pattern: str, text: str) -> None:
         change = "update kombu_message set payload = regexp_replace(payload, %s, %s) where id = %s"

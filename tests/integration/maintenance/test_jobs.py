@@ -74,7 +74,7 @@ class Relay:
         self.idle = False
         self.context.relay_name = "me"
         self.shared = self.context.sinks["main"] = SharedState(self.settings.sinks["main"])
-        adoptions = Adoptions(self.settings, lambda _, brief: self.database, self.stopping.wait, self._wake)
+        adoptions = Adoptions(self.settings, lambda _, **__: self.database, self.stopping.wait, self._wake)
         self.registrar = Registrar(
             self.context,
             self.database,

@@ -168,6 +168,26 @@ def test_settings_of_the_role_change_nothing(outbox: Outbox, role: str) -> None:
     assert later.late > -0.01, "neither zone nor format makes it early"
 
 
+@pytest.mark.parametrize(
+    ("query", "variables"),
+    [
+        ("?client_encoding=latin1", {}),
+        ("?options=-c%20client_encoding%3Dlatin1", {}),
+        ("", {"PGCLIENTENCODING": "latin1", "PGOPTIONS": "-c client_encoding=latin1"}),
+    ],
+)
+def test_payloads_are_utf_8_whatever_encoding_the_connection_asks_for(
+    outbox: Outbox, query: str, variables: dict[str, str]
+) -> None:
+    outbox.configure()
+    outbox.sql(f"alter database {outbox.url.rpartition('/')[2]} set client_encoding = 'latin1'")
+    outbox.insert(payload='"Zoë"')
+    outbox.environment |= variables
+    with outbox.relay(url=outbox.url + query):
+        outbox.wait_until_empty()
+    assert [one.data.encode("latin-1") for one in outbox.broker.deliveries()] == ['"Zoë"'.encode()]
+
+
 def test_a_database_without_the_schema_is_refused(outbox: Outbox) -> None:
     outbox.configure(applied=False)
     outbox.sql("drop schema relay cascade")

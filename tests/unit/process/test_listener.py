@@ -17,9 +17,8 @@ def test_a_probe_that_is_swallowed_and_a_queue_that_fills_are_told(monkeypatch: 
     # One round, whether it ends by closing the connection or by waking the workers.
     database = Mock(pooled=False, close=stopping.stop)
     database.query.return_value = [(listener.ALARMING_USAGE, None, False)]
-    one = listener.Listener(
-        Mock(database=Mock(return_value=database), shutdown=stopping), Mock(wake_all=stopping.stop), lambda: 0, Mock()
-    )
+    context = Mock(database=Mock(return_value=database), shutdown=stopping, pool=Mock(needs_room=False))
+    one = listener.Listener(context, Mock(wake_all=stopping.stop), lambda: 0, Mock())
     with capture_logs() as events:
         one.run()
     assert not one.is_listening
