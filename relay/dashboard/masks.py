@@ -14,6 +14,8 @@ from typing import Final
 
 MASK: Final = b'"***"'
 MAX_INDENT: Final = 20
+ARGUMENT_KEYS: Final = ("args", "kwargs", "arguments")
+"""The keys under which the payloads of job libraries hold a job's arguments. A path may leave them out."""
 _TOKEN: Final = re.compile(rb'"(?:[^"\\]++|\\.?)*+"?|[{}\[\]:,]|[^\s"{}\[\]:,]+', re.DOTALL)
 
 Suffixes = frozenset[tuple[str, ...]]
@@ -37,7 +39,10 @@ def paths_under(root: str, paths: Iterable[str]) -> Suffixes:
         all_paths.append("headers.celery.headers")
     # "card.**" also stands for "card" itself, which may be a string.
     trimmed_paths = (re.sub(r"(\.\*\*)+$", "", path) for path in all_paths)
-    return _step(frozenset(tuple(path.casefold().split(".")) for path in trimmed_paths), root)
+    suffixes = _step(frozenset(tuple(path.casefold().split(".")) for path in trimmed_paths), root)
+    if root == "payload":
+        suffixes |= {(key, *suffix) for key in ARGUMENT_KEYS for suffix in suffixes}
+    return suffixes
 
 
 def masked(text: bytes, suffixes: Suffixes, encoding: str = "utf-8") -> bytes:
@@ -84,7 +89,7 @@ def _spans(text: bytes, suffixes: Suffixes, encoding: str) -> Iterator[tuple[int
             expects_name = level.index is None
             if level.index is not None:
                 level.index += 1
-                suffixes = _step(level.suffixes, str(level.index))
+                suffixes = _step_into_item(level.suffixes, level.index)
         elif expects_name:
             suffixes = _step_by_name(levels[-1].suffixes, _name(token, encoding))
             expects_name = False
@@ -95,7 +100,7 @@ def _spans(text: bytes, suffixes: Suffixes, encoding: str) -> Iterator[tuple[int
         elif token in b"{[":
             expects_name = token == b"{"
             levels.append(_Level(suffixes, None if expects_name else 0))
-            suffixes = _step(suffixes, "0")
+            suffixes = _step_into_item(suffixes, 0)
 
 
 def _end_of(first: re.Match[bytes], tokens: Iterator[re.Match[bytes]], length: int) -> int:
@@ -129,6 +134,12 @@ def _step_by_name(suffixes: Suffixes, name: str) -> Suffixes:
         if () not in suffixes:
             suffixes = _step(suffixes, part)
     return whole | suffixes
+
+
+def _step_into_item(suffixes: Suffixes, index: int) -> Suffixes:
+    """Return the suffixes that remain in an item of a list. A path that gives no index applies to every item."""
+    without_index = {suffix for suffix in suffixes if not suffix[0].isdecimal()}
+    return _step(suffixes, str(index)) | without_index
 
 
 def _step(suffixes: Suffixes, name: str) -> Suffixes:

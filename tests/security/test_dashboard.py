@@ -206,6 +206,14 @@ def test_payloads_are_hidden_then_masked_in_every_view(stage: Stage, served: Ser
     assert root.get(f"/dead/{id}?show=download").content == b"\x00\xff\x41\x11"
 
 
+def test_a_mask_reaches_the_arguments_of_a_sidekiq_job(stage: Stage, served: Served) -> None:
+    (id,) = stage.dead(payload='[42, {"card": {"number": "secret-4111", "brand": "visa"}}]')
+    olga = served.user("olga")
+    for path in (f"/dead/{id}?show=text", "/dead?arguments=1"):
+        page = olga.page(path)
+        assert ("visa" in page, "secret-" in page) == (True, False)
+
+
 def test_what_others_wrote_is_never_markup(stage: Stage, served: Served) -> None:
     stage.dead(kind=SCRIPT, error=SCRIPT, payload='"<script>alert(1)</script>"')
     for change in (

@@ -63,8 +63,16 @@ def test_no_template_switches_escaping_off_or_has_inline_code() -> None:
             '{"user.pin":"***","user":{"pin":"***"},"user.id":3}',
         ),
         ("payload.card.**", '{"card":"4111","a":1}', '{"card":"***","a":1}'),
+        (
+            "payload.card.number",
+            '[7,{"card":{"number":1,"a":2}},[{"card":[{"number":3}]}],{"number":4}]',
+            '[7,{"card":{"number":"***","a":2}},[{"card":[{"number":"***"}]}],{"number":4}]',
+        ),
+        ("payload.*.pin", '[{"a":{"pin":1}}]', '[{"a":{"pin":"***"}}]'),
+        ("payload.pin", '{"args":[{"pin":1}],"kwargs":{"pin":2}}', '{"args":[{"pin":"***"}],"kwargs":{"pin":"***"}}'),
+        ("payload.pin", '[{"arguments":[{"pin":1}],"a":{"pin":2}}]', '[{"arguments":[{"pin":"***"}],"a":{"pin":2}}]'),
     ],
-    ids=range(12),
+    ids=range(16),
 )
 def test_a_mask_changes_only_what_its_path_names(path: str, text: str, expected: str) -> None:
     assert masked(text.encode(), paths_under("payload", [path])) == expected.encode()
