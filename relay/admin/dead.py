@@ -7,7 +7,7 @@ command continues when it is run again.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, LiteralString, NamedTuple
 from uuid import UUID
@@ -48,6 +48,11 @@ class Filters:
     """True selects only messages that died because `expires_at` had passed; False only the others."""
     message_ids: list[UUID] | None = None
     """Combined with `ids` by OR: a message matches if it is in either list."""
+
+    def for_requeue(self) -> Filters:
+        """Return these filters without expired messages, unless they ask for them, or name messages by id."""
+        is_explicit = (self.expired, self.ids, self.message_ids) != (None, None, None)
+        return self if is_explicit else replace(self, expired=False)
 
 
 class DeadMessage(NamedTuple):
@@ -183,18 +188,20 @@ def headers_at(database: Database, sql: LiteralString, params: dict[str, Any]) -
         return f"cannot be read: {error}"
 
 
-def requeue(database: Database, ids: list[int], *, again: bool = False) -> Requeued:
+def requeue(database: Database, ids: list[int], *, again: bool = False, keep_expiry: bool = False) -> Requeued:
     """Move dead messages back to the outbox, due now, with the same id, sink and key, and with attempts reset to 0.
 
-    A key that one of them blocked is released, and an `expires_at` that has passed is removed. A message stays dead if
-    a pending message has its dedupe_key, or an open transaction is writing that key.
+    A key that one of them blocked is released. A message stays dead if a pending message has its dedupe_key, or an open
+    transaction is writing that key.
 
     Args:
         again: give each a new message_id and forget its earlier claims, so that no broker skips it as a duplicate.
+        keep_expiry: let a message expire if its `expires_at` has passed, instead of removing that time.
     """
+    options = {"again": again, "keep_expiry": keep_expiry}
 
     def write(conn: Connection[Any], part: list[int]) -> list[RequeuedMessage]:
-        rows = conn.execute(statement("admin/dead/requeue"), {"ids": part, "again": again}, binary=True).fetchall()
+        rows = conn.execute(statement("admin/dead/requeue"), {"ids": part, **options}, binary=True).fetchall()
         audit.record(conn, len(rows))
         return [
             RequeuedMessage(id, sink, uuid, time_of(died_at), has_dedupe_key, not again)

@@ -176,6 +176,8 @@ def requeue(
     The messages keep their id (and therefore their position in the order), their message_id and their errors. Their
     attempt counts are reset to zero. A message stays dead if a pending message has the same dedupe_key.
 
+    Expired messages are sent only if you select them with --expired, or by id.
+
     A message may have reached the broker although its last attempt did not finish. If the broker can confirm that, the
     message is not sent again. With --again it gets a new message_id and is sent in any case.
 
@@ -196,7 +198,8 @@ def requeue(
             started_at = str(resolve_time(database, timedelta()))
             with progress("requeued", matched) as advance:
                 for page in pages(database, filters):
-                    batch = requeue(database, [message.id for message in page], again=again)
+                    ids = [message.id for message in page]
+                    batch = requeue(database, ids, again=again, keep_expiry=filters.expired is False)
                     requeued += len(batch.ids)
                     duplicates += batch.duplicates
                     locked += batch.locked
@@ -319,6 +322,10 @@ def _select_messages(
     if filters == Filters() and not everything:
         raise UsageError(f"expected ids, a filter or --all, got none: relay dead {verb} --help")
     warn_if_unknown_sink(database, filters.sink)
+    if verb == "requeue" and filters != filters.for_requeue():
+        if expired_count := count(database, replace(filters, expired=True)):
+            print_notice(f"left out {counted(expired_count, 'expired message')}; to send those late, use --expired")
+        filters = filters.for_requeue()
     if not is_confirmed and filters.until is None:
         # The answer covers only the messages that were counted, not those that die while the question is open.
         filters = replace(filters, until=resolve_time(database, timedelta()))

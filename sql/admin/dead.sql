@@ -59,7 +59,7 @@ select convert_to(payload::text, getdatabaseencoding()), body from relay.dead wh
 -- Move dead messages back to the outbox. They keep their ids, and so their order. The trigger recomputes the shard, because the number of
 -- shards may have changed. A message stays dead if a pending message has its dedupe_key.
 -- With `again`, a message gets a new message_id and loses its claim tokens, so every broker treats it as new.
--- A past expires_at and the header relay.refused are removed, because the operator wants the message sent.
+-- The header relay.refused is removed, because the operator wants the message sent. So is a past expires_at, unless `keep_expiry` is set.
 with batch as (
   select * from relay.dead where id = any(%(ids)s) order by id for update
 ), moved as (
@@ -72,8 +72,8 @@ with batch as (
          clock_timestamp(), max_attempts, dedupe_key, deaths, case when not %(again)s then prior_tokens end, error,
          past_errors || format('%%s, after %%s attempts: %%s',
                                to_char(died_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'), attempts, error),
-         created_at, case when expires_at > clock_timestamp() then expires_at end, case when not %(again)s then copies end,
-         priority, failed_attempts, error_texts
+         created_at, case when %(keep_expiry)s or expires_at > clock_timestamp() then expires_at end,
+         case when not %(again)s then copies end, priority, failed_attempts, error_texts
     from batch
    order by id
       on conflict do nothing

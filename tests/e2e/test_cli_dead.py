@@ -261,3 +261,15 @@ def test_the_question(relay: Command, conn: Connection) -> None:
 )
 def test_wrong_usage(relay: Command, args: list[str]) -> None:
     assert relay.run("dead", *args).returncode == 2
+
+
+def test_only_an_id_or_the_option_requeues_an_expired_message(relay: Command, conn: Connection) -> None:
+    bury(conn, 6)
+    conn.execute("update relay.dead set expires_at = now() - interval '1 min', expired = id > 1")
+
+    assert relay.json("dead", "requeue", "--all", "--yes")["requeued"] == 1
+    assert value(conn, "select expires_at < now() from relay.outbox"), "it was to expire while it was dead"
+    assert relay.json("dead", "requeue", "--sink", "emails", "--yes")["requeued"] == 0
+    assert relay.json("dead", "requeue", "2", "--yes")["requeued"] == 1
+    assert relay.json("dead", "requeue", "--expired", "--yes")["requeued"] == 4
+    assert value(conn, "select count(*) from relay.outbox where expires_at is null") == 5

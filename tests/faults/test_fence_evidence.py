@@ -79,7 +79,7 @@ def test_a_mark_does_not_speak_of_a_dead_message_with_a_new_id(
     with Served(relay_database_url, sinks) as here:
         here.work([1])
         assert here.dead().keys() == {1, 2}
-        here.database.query(statement("admin/dead/requeue"), {"ids": [2], "again": False})
+        here.database.query(statement("admin/dead/requeue"), {"ids": [2], "again": False, "keep_expiry": False})
         here.work([2])
     assert payloads(redis_client, "main") == [b"1"]
 

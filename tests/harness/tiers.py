@@ -58,6 +58,8 @@ CORE = (
     "integration/database/test_versions.py::test_an_upgrade_waits_until_the_old_relays_have_stopped",
     "integration/database/test_versions.py::test_a_script_refuses_another_version",
     *_files("security", "inventory"),
+    "security/test_dashboard.py::test_a_mask_reaches_the_arguments_of_a_sidekiq_job",
+    "e2e/test_cli_dead.py::test_only_an_id_or_the_option_requeues_an_expired_message",
     *(f"{file}::{name}" for file, name in planted.TESTS.values()),
 )
 """The tests of `make test`, without those that are marked `system` or `long`. Any user can run them."""

@@ -96,6 +96,11 @@ def _count_dead(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
     return Count(target_count, is_exact, {**params, "ids": ids if is_exact else None, "until": until})
 
 
+def _count_requeue(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    """Count as `dead.Filters.for_requeue` selects: expired messages only on request, or by id."""
+    return _count_dead(database, form if "id" in form else {"expired": "no", **form})
+
+
 def _count_live(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
     params = lists.live_filter(form)
     last_id = messages.written_by_now(database, messages.Filters()).last
@@ -204,8 +209,9 @@ def _sink(form: Mapping[str, str]) -> str:
 
 
 def _requeue(database: Database, selection: Selection, _: Request) -> Batches:
-    for page in dead.pages(database, dead.Filters(**selection)):
-        batch = dead.requeue(database, [message.id for message in page])
+    filters = dead.Filters(**selection)
+    for page in dead.pages(database, filters):
+        batch = dead.requeue(database, [message.id for message in page], keep_expiry=filters.expired is False)
         skipped_counts = {"duplicate": batch.duplicates, "locked": batch.locked}
         yield {"changed": len(batch.ids), **skipped_counts, "followed": batch.messages}
 
@@ -309,8 +315,9 @@ _SCHEDULE: Final = ("schedule", "/", ("schedule",), _count_schedule)
 KINDS: Final = {
     "requeue": ActionKind(
         "Requeue", "relay dead requeue",
-        "The messages keep their id, their place in the order and their message_id. Their attempts start again.",
-        *_DEAD, _count_dead, _requeue,
+        "The messages keep their id, their place in the order and their message_id. Their attempts start again. "
+        "Expired messages are sent only if you select them one by one, or list only expired ones.",
+        *_DEAD, _count_requeue, _requeue,
     ),
     "discard": ActionKind(
         "Discard", "relay dead discard",

@@ -227,3 +227,16 @@ def test_an_action_is_stopped_fails_and_is_resumed_after_a_restart(stage: Stage)
     assert stage.sql("select id from relay.dead") == [(later,)]
     by_user = "select os_user, sum(changed) from relay.audit group by 1 order by 1"
     assert stage.sql(by_user) == [("olga", 12), ("root", 8)]
+
+
+def test_a_requeue_of_all_leaves_expired_messages_out(stage: Stage) -> None:
+    failed, chosen, *_ = stage.dead(6)
+    stage.sql("update relay.dead set expires_at = now(), expired = id <> %s", failed)
+    with stage.serve() as served:
+        olga = served.user()
+        olga.act("requeue")
+        assert stage.sql("select id, expires_at is not null from relay.outbox") == [(failed, True)]
+        olga.act("requeue", id=chosen)
+        assert stage.count("dead") == 4
+        olga.act("requeue", expired="yes")
+    assert stage.count("outbox where expires_at is null") == 5

@@ -157,7 +157,9 @@ def test_a_message_that_is_requeued_between_the_passes_is_found(stage, then):
             if moves and moves[0] in words(page):
                 moves.pop(0)
                 if moves:
-                    assert database.query(statement("admin/dead/requeue"), {"ids": [1], "again": False})
+                    assert database.query(
+                        statement("admin/dead/requeue"), {"ids": [1], "again": False, "keep_expiry": False}
+                    )
                 elif then != "waits":
                     (stage.kill if then == "dies" else stage.deliver)("id = 1")
     assert matches == [11, 1]
