@@ -882,6 +882,14 @@ comment on column relay.actions.outcome is 'The number of items processed so far
 comment on column relay.actions.error is 'Why it stopped.';
 comment on column relay.actions.finished_at is 'When nothing was left to do.';
 
+create table relay.ended_sessions (
+  digest     bytea primary key,
+  expires_at timestamptz not null
+);
+comment on table relay.ended_sessions is 'The sessions of the dashboard whose users have signed out.';
+comment on column relay.ended_sessions.digest is 'The SHA-256 of the token in the session''s cookie.';
+comment on column relay.ended_sessions.expires_at is 'When the cookie has expired, so that the row may be deleted.';
+
 
 -- Source tables and cut-overs ---------------------------------------------------------------------------------------------------------
 
@@ -1274,6 +1282,9 @@ create trigger accept instead of insert on relay.debezium_outbox
 create trigger check_source before insert on relay.shadow_jobs for each row execute function relay.check_shadow_job();
 create trigger digest before insert or update of key on relay.stuck_keys
   for each row execute function relay.digest_key();
+create trigger hide_values before insert or update on relay.audit
+  for each row execute function relay.hide_filter_values('key', 'keys', 'digest', 'dedupe-key', 'error', 'check');
+create trigger hide_values before insert or update of filter on relay.actions for each row execute function relay.hide_filter_values();
 create trigger place before insert or update on relay.schedules for each row execute function relay.place_schedule();
 create trigger reserve_ids before insert on relay.handovers for each row when (new.next_id is null)
   execute function relay.reserve_ids();

@@ -55,7 +55,8 @@ def acting(
     """Set the command, user and reason under which `record` logs changes inside the block. It logs nothing itself.
 
     Args:
-        options: the command's arguments and options; they must hold no payload and no secret.
+        options: the command's arguments and options. The table's trigger `hide_values` hides those that select by
+            a message's content. The others must hold no payload and no secret.
         reason: the operator's explanation, from `--reason`.
         run: the id that groups the block's audit rows into one run; default: a random one.
         user: the acting user; default: the user of the operating system.

@@ -15,7 +15,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from itertools import groupby, islice
 from typing import Any
 
@@ -91,7 +91,17 @@ def erase(
     for sink, key_hash in erase_search.stuck_keys(database, selection):
         with database.transaction() as conn:
             audit.record(conn, _clean_keys(conn, sink, [key_hash], [], result))
+    _clean_records(database, selection)
     return result
+
+
+def _clean_records(database: Database, selection: Selection) -> None:
+    """Remove the selected key or header value from the records of finished actions and replays."""
+    tables = erase_search.mentions(database, selection)
+    if "relay.actions" in tables:
+        database.run(statement("admin/erase/delete_actions"), asdict(selection))
+    if "relay.replays" in tables:
+        database.run(statement("admin/erase/scrub_replays"), asdict(selection))
 
 
 def _erase_all(

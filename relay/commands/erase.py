@@ -19,14 +19,25 @@ from relay.runtime.terminal import counted, progress, shown
 
 if TYPE_CHECKING:
     from relay.admin.erase import Erasure
-    from relay.admin.erase_search import Place
+    from relay.admin.erase_search import Place, Selection
+    from relay.adopt.inventory.unmoved import Unmoved
+
+MAX_LISTED = 20
+"""The maximum number of row ids that a warning lists."""
+RECORDS = {
+    "relay.actions": "actions of the dashboard that have the value: {:,}",
+    "relay.holds": "holds that keep the value until you end them: {:,}: relay holds",
+    "relay.replays": "replays that have the value: {:,}",
+}
 
 
 @click.command()
 @click.argument("named", nargs=-1, type=parse_identifier, metavar="[MESSAGE]...")
 @click.option("--message-id", "more", multiple=True, type=parse_identifier, metavar="UUID", help="The same as MESSAGE.")
 @content_options
-@click.option("--wait", type=duration, default="1m", show_default=True, help="Longest wait for a claimed message.")
+@click.option(
+    "--wait", type=duration, default="1m", show_default=True, help="Longest wait for a claim or a reserved job."
+)
 @change_options
 @click.pass_obj
 def erase(
@@ -46,14 +57,15 @@ def erase(
     """Permanently delete messages, whether they are pending, dead or in a history.
 
     Select messages by MESSAGE (a message_id, a jid, or the id of one copy), --key or --header. All conditions must
-    match. The copies in all sinks are erased, unless you pass --sink. The audit log records neither the key nor the
-    header's value. Source tables, brokers and backups are not affected.
+    match. The copies in all sinks are erased, unless you pass --sink. Source tables, brokers and backups are not
+    affected. The exit code is 1 while a matching row waits in a source table.
     """
     from relay.admin import audit, erase_search
     from relay.admin import erase as erase_admin
     from relay.admin.messages import header_values
     from relay.admin.source_tables import tables_with_copies
     from relay.admin.stored_payloads import StoredPayloads, open_storages
+    from relay.adopt.inventory.unmoved import Unmoved, find_unmoved
 
     ids, message_ids = split([*named, *more])
     if not (ids or message_ids) and key is None and header is None:
@@ -71,10 +83,12 @@ def erase(
     ):
         warn_if_unknown_sink(database, sink)
         if tables := tables_with_copies(database, settings.sources):
-            print_notice(
-                f"Warning: nothing is erased from these source tables: {shown(', '.join(tables))}. An adoption still "
-                "sends their waiting rows. Delete the matching rows there, and then run this again."
-            )
+            print_notice(f"Warning: nothing is erased from these source tables: {shown(', '.join(tables))}")
+        # A row that has not moved has no id in the outbox.
+        names_only_ids = bool(ids) and not message_ids
+        wait_s = 0.0 if dry_run else wait
+        unmoved = Unmoved() if names_only_ids else find_unmoved(database, settings.sources, criteria, wait=wait_s)
+        _warn_of_unmoved(unmoved)
         selection = erase_search.select(database, criteria, ids, progress)
         payloads = StoredPayloads(storages, database, selection) if storages else None
         unconfigured_sinks = [
@@ -99,18 +113,28 @@ def erase(
         elif not (dry_run or yes) and erase_search.stuck_keys(database, selection):
             confirm("The key has no messages, but is stuck or blocked. Erase that record?")
         if not dry_run:
-            redacted_options = {
-                "message_ids": selection.message_ids,
-                "key": None if key is None else "(erased)",
-                "header": None if name is None else f"{name}=(erased)",
-                "sink": sink,
-                "kind": kind,
-            }
-            audit_filter = {option: value for option, value in redacted_options.items() if value is not None}
-            with audit.acting(context.command_path, audit_filter, reason):
+            with audit.acting(context.command_path, _audit_filter(selection), reason):
                 result = erase_admin.erase(database, selection, wait=wait, on_progress=progress, payloads=payloads)
         mentions = erase_search.mentions(database, selection)
         statistics = erase_search.old_statistics(database)
+    _warn_of_copies(unconfigured_sinks, statistics)
+    _show(result, mentions, tables, unmoved, dry_run=dry_run, as_json=as_json)
+    _check_complete(result, has_unmoved=bool(unmoved) and not dry_run)
+
+
+def _audit_filter(selection: Selection) -> dict[str, Any]:
+    """Return the conditions for the audit log, which must not get the erased values."""
+    options = {
+        "message_ids": selection.message_ids,
+        "key": None if selection.key is None else "(hidden)",
+        "header": None if selection.header is None else f"{selection.header}=(hidden)",
+        "sink": selection.sink,
+        "kind": selection.kind,
+    }
+    return {option: value for option, value in options.items() if value is not None}
+
+
+def _warn_of_copies(unconfigured_sinks: list[str], statistics: list[str]) -> None:
     if unconfigured_sinks:
         print_notice(
             f"Warning: these sinks are not configured here, so any payloads in S3 stay: {', '.join(unconfigured_sinks)}"
@@ -120,11 +144,25 @@ def erase(
             f"Warning: pg_stats still has content of {', '.join(statistics)} from before an upgrade: "
             "relay docs guides/erase.md#statistics-from-before-an-upgrade"
         )
-    _show(result, mentions, tables, dry_run=dry_run, as_json=as_json)
-    _check_complete(result)
 
 
-def _check_complete(result: Erasure) -> None:
+def _warn_of_unmoved(unmoved: Unmoved) -> None:
+    for table, ids in unmoved.rows.items():
+        listed = ", ".join(ids[:MAX_LISTED])
+        print_notice(
+            f"Warning: {shown(table)} has {counted(len(ids), 'matching row')} waiting to be sent; delete them there. "
+            f"The first ids: {shown(listed)}"
+        )
+    for table, reason in unmoved.unsearched.items():
+        print_notice(f"Warning: the waiting rows of {shown(table)} were not searched: {shown(reason)}")
+    if unmoved.reserved:
+        print_notice(
+            f"Warning: cut-overs hold {counted(unmoved.reserved, 'job')} that cannot be searched; run a relay with "
+            "their adoption, or: relay cutover recover"
+        )
+
+
+def _check_complete(result: Erasure, *, has_unmoved: bool) -> None:
     """Warn of each obstacle, and raise `RelayError` if a message or a stored payload may remain."""
     payloads = result.payloads
     errors = [f"the storage of sink {name}: {error}" for name, error in payloads.errors.items()] if payloads else []
@@ -143,6 +181,8 @@ def _check_complete(result: Erasure) -> None:
             f"not erased, because a relay has claimed them or a transaction has locked them: {result.remaining:,}; "
             "run this again when that has ended (only a running relay can release the claims of a crashed relay)"
         )
+    if has_unmoved:
+        raise RelayError("rows outside the outbox may still be sent; follow the warnings above, and run this again")
 
 
 def _refuse_values_in_reason(reason: str | None, values: dict[str, str | None]) -> None:
@@ -160,7 +200,9 @@ def _lines(counts: Counter[tuple[str, Place]]) -> list[str]:
     ]
 
 
-def _show(result: Erasure, mentions: dict[str, int], tables: list[str], *, dry_run: bool, as_json: bool) -> None:
+def _show(
+    result: Erasure, mentions: dict[str, int], tables: list[str], unmoved: Unmoved, *, dry_run: bool, as_json: bool
+) -> None:
     from relay.admin.erase_search import PLACES
 
     counts = result.erased
@@ -182,6 +224,9 @@ def _show(result: Erasure, mentions: dict[str, int], tables: list[str], *, dry_r
                 "keys_unblocked": len(result.unblocked),
                 "mentions": mentions,
                 "source_tables": tables,
+                "waiting_rows": unmoved.rows,
+                "unsearched_tables": list(unmoved.unsearched),
+                "reserved_jobs": unmoved.reserved,
                 "objects": objects,
                 "objects_left": remaining_urls,
                 "objects_unlabelled": unlabelled,
@@ -200,7 +245,7 @@ def _show(result: Erasure, mentions: dict[str, int], tables: list[str], *, dry_r
         "messages that a relay was sending meanwhile, so the broker may have them: {:,}": len(result.claimed),
         "keys that stay blocked, because they have other messages: {:,}: relay keys blocked": len(result.blocked),
         "keys that are no longer blocked, because none of their messages is left: {:,}": len(result.unblocked),
-        **{f"rows of {table} that have the value from an earlier command: {{:,}}": n for table, n in mentions.items()},
+        **{RECORDS[table]: count for table, count in mentions.items()},
     }
     for text, number in remarks.items():
         if number:

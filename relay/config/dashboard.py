@@ -82,7 +82,10 @@ class DashboardSettings(Frozen):
     standby_url: Url | None = None
     """A connection to a standby, as a member of `relay_viewer`. Lists and statistics are then read there."""
     operator_url: Url | None = None
-    """A connection to the primary, as a member of `relay_operator`. Actions and payloads need it."""
+    """A connection to the primary, as a member of `relay_operator`. Actions and payloads need it.
+
+    With `secret`, it also lets a sign-out reach other processes, and outlast a restart.
+    """
     timeout: Seconds = 2.0
     """The time limit of one statement."""
     secret: Secret | None = Field(default=None, repr=False)

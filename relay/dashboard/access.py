@@ -43,6 +43,8 @@ class Person(NamedTuple):
     may_act: bool
     payloads: str
     """How this user sees payloads and headers: `none` (not at all), `masked` or `unmasked`."""
+    session: str | None = None
+    """The token that identifies the session; None for single sign-on."""
 
 
 class Access:
@@ -58,6 +60,7 @@ class Access:
         proxy, the user of a valid session cookie; None if there is no such user."""
         settings = self._settings
         session = request.session
+        token = None
         if settings.proxy_header and self._is_from_proxy(request):
             # Require exactly one header. If a proxy appends its header to the client's, the client could otherwise
             # choose the user.
@@ -66,6 +69,7 @@ class Access:
             user = settings.users.get(name)
         else:
             name = session.get("user", "")
+            token = csrf_token(request) if name else None
             user = settings.users.get(name)
             if not (
                 user
@@ -75,7 +79,7 @@ class Access:
                 return None
         if user is None:
             return None
-        return Person(name, user.role == "operator" and settings.operator_url is not None, user.payloads)
+        return Person(name, user.role == "operator" and settings.operator_url is not None, user.payloads, token)
 
     def address(self, request: Request) -> str:
         """Return the client's address.

@@ -1,5 +1,5 @@
 """The dashboard's URL routes, and the sign-in, CSRF and role checks that precede a view. A view is a function from a
-`Visit` to a response; all but login and logout run in a thread pool."""
+`Visit` to a response; all but login run in a thread pool."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
-from relay.dashboard.access import SESSION_S, Guard, PathPrefix, is_forged
+from relay.dashboard.access import SESSION_S, Guard, PathPrefix, Person, is_forged
 from relay.dashboard.formats import FOLDER, link
 from relay.dashboard.queries import describe_problem
 from relay.dashboard.site import Site, Visit
@@ -93,24 +93,41 @@ def application(site: Site) -> ASGIApp:
 
 def _endpoint(site: Site, view: View) -> Callable[[Request], Awaitable[Response]]:
     async def endpoint(request: Request) -> Response:
-        person = site.access.person(request)
         is_post = request.method == "POST"
         params = await _read_parameters(request)
+        person, problem = await _identify(site, request)
         visit = Visit(site, request, person, params or {})
         if params is None:
             return visit.refuse(400, "Bad request", "The request is too long or too slow, or has a NUL character.")
         if is_post and is_forged(request, params, site.config.hosts):
             hint = "Behind a proxy, dashboard.hosts must have the host name that the browser uses."
             return visit.refuse(403, "Refused", f"This form is not from your session. Load the page again. {hint}")
-        if view in (_login, _logout):
+        if view is _login:
             return view(visit)
+        if view is _logout:
+            return await run_in_threadpool(view, visit)
         if person is None:
             return visit.refuse(403, "Refused", "Sign in first.") if is_post else _to_login(visit)
+        if is_post and problem:
+            return visit.refuse(503, "Not done", problem)
         if is_post and not person.may_act:
             return visit.refuse(403, "Refused", "Actions need the role operator, and dashboard.operator_url.")
         return await run_in_threadpool(_run_view, view, visit)
 
     return endpoint
+
+
+async def _identify(site: Site, request: Request) -> tuple[Person | None, str | None]:
+    """Return the user who is signed in, and the error if it is unknown whether the user has signed out elsewhere."""
+    person = site.access.person(request)
+    if person is None or person.session is None:
+        return person, None
+    try:
+        has_signed_out = await run_in_threadpool(site.sign_outs.has, person.session)
+    except RelayError as error:
+        # The dashboard must stay readable during an outage.
+        return person._replace(payloads="none"), describe_problem(error)
+    return (None if has_signed_out else person), None
 
 
 def _run_view(view: View, visit: Visit) -> Response:
@@ -176,5 +193,12 @@ def _login(visit: Visit) -> Response:
 
 
 def _logout(visit: Visit) -> Response:
+    person = visit.site.access.person(visit.request)
     visit.request.session.clear()
+    if person and person.session:
+        try:
+            visit.site.sign_outs.add(person.session)
+        except RelayError as error:
+            text = "A copy of your cookie may still work in another process of the dashboard, or after a restart."
+            return visit.refuse(503, "Signed out only here", f"{text} {describe_problem(error)}")
     return RedirectResponse(visit.link("/login"), 303)

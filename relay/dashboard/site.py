@@ -19,6 +19,7 @@ from relay.dashboard.actions.runner import ActionRunner
 from relay.dashboard.formats import link, templates
 from relay.dashboard.gates import GateResult, costly_gates
 from relay.dashboard.queries import BackgroundValue, Panel, PanelReader, Pool
+from relay.dashboard.sign_outs import SignOuts
 from relay.errors import UsageError
 
 NATIVE_COUNT_S = 60.0
@@ -42,6 +43,8 @@ class Site:
         self.standby = Pool(standby, config.timeout, "relay_viewer") if standby else None
         self.operator = Pool(operator, config.timeout, "relay_operator") if operator else None
         self.runner = ActionRunner(operator, settings.adopt) if operator else None
+        # Without a configured secret, no other process accepts this one's cookies.
+        self.sign_outs = SignOuts(self.operator if config.secret else None)
         self.other_servers = {
             name: Pool(url, config.timeout, "relay_viewer") for name, url in settings.standby_urls().items()
         }

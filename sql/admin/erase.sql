@@ -201,27 +201,42 @@ update relay.history_batches b
 -- Wait for replay steps that may be copying erased messages. Each step locks its row of relay.replays before it reads any message.
 select from relay.replays where finished_at is null for share
 
+-- name: erased_values
+-- The key and the header's value, as text.
+select %(key)s::text union all select unnest(%(header_values)s::text[]::jsonb[]) #>> '{}'
+
+-- name: action_has_value
+-- The condition that an operator entered an erased value for the action `a`. A header's values are stored as JSON texts.
+(a.filter ->> 'key' in ({admin/erase/erased_values})
+ or a.filter ->> 'error' in ({admin/erase/erased_values})
+ or exists (select from jsonb_path_query(a.chosen, '$.filters.header_values[*]') as stored (value)
+             where (stored.value #>> '{}')::jsonb #>> '{}' in ({admin/erase/erased_values})))
+
 -- name: mentions
--- Count the audit entries, actions, holds and replays in whose filter an operator entered the key or the header's value.
-with erased_values (value) as (
-  select to_jsonb(%(key)s::text) where %(key)s::text is not null
-  union all
-  select unnest(%(header_values)s::text[]::jsonb[])
-), stored_filters (relation_name, filter) as (
-  select 'relay.audit', filter from relay.audit where command not like '%%erase'
-  union all
-  select 'relay.actions', filter from relay.actions
-  union all
-  select 'relay.holds', jsonb_build_array(key, header_values) from relay.holds
-  union all
-  select 'relay.replays', jsonb_build_array(key) from relay.replays
-)
-select relation_name, count(*)
-  from stored_filters
- where exists (select from erased_values
-                where jsonb_path_exists(filter, 'strict $.**{0 to 3} ? (@ == $value)', jsonb_build_object('value', value), true))
- group by relation_name
- order by relation_name
+-- Count the actions, holds and replays in whose filter an operator entered an erased value.
+select 'relay.actions', count(*) from relay.actions a where {admin/erase/action_has_value} having count(*) > 0
+union all
+select 'relay.holds', count(*)
+  from relay.holds h
+ where h.key in ({admin/erase/erased_values}) or h.header_values[1] #>> '{}' in ({admin/erase/erased_values})
+having count(*) > 0
+union all
+select 'relay.replays', count(*) from relay.replays r where r.key in ({admin/erase/erased_values}) having count(*) > 0
+
+-- name: delete_actions
+-- An unfinished action needs its filter. The audit log keeps the record of the others.
+delete from relay.actions a where (a.finished_at is not null or a.confirmed_at is null) and {admin/erase/action_has_value}
+
+-- name: scrub_replays
+update relay.replays r set key = null, command = 'relay replay' where r.finished_at is not null and r.key in ({admin/erase/erased_values})
+
+-- name: begin_reserved
+select clock_timestamp()::text, (select max(id) from relay.shadow_jobs)
+
+-- name: reserved
+-- The number of reserved jobs and shadow jobs that are left of those at `begin_reserved`.
+select (select count(*) from relay.reserved_jobs where reserved_at <= %(began)s::timestamptz)
+       + (select count(*) from relay.shadow_jobs where id <= %(last)s::bigint)
 
 -- name: old_statistics
 -- The tables whose planner statistics still contain values from columns that ANALYZE now skips. pg_stats shows only the columns that this

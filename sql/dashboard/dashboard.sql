@@ -431,6 +431,16 @@ select b.batch as major, m.ordinal as minor, null as place, m.id, b.sink, conver
  order by b.batch desc, m.ordinal desc
  limit %(rows)s
 
+-- name: end_session
+with pruned as (
+  delete from relay.ended_sessions where expires_at < now()
+)
+insert into relay.ended_sessions (digest, expires_at) values (%(digest)s, now() + make_interval(secs => %(seconds)s))
+    on conflict do nothing
+
+-- name: ended_session
+select true from relay.ended_sessions where digest = %(digest)s
+
 -- name: propose_action
 with pruned as (
   delete from relay.actions

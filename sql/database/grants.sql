@@ -56,7 +56,7 @@ begin
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_worker') then
     grant usage on schema relay to relay_worker;
     for v_table, v_rights in
-      select c.oid::regclass, case when c.relkind <> 'v' and c.relname not in ('migrations', 'audit', 'actions')
+      select c.oid::regclass, case when c.relkind <> 'v' and c.relname not in ('migrations', 'audit', 'actions', 'ended_sessions')
                                    then 'select, insert, update, delete'
                                    else 'select' end
         from pg_catalog.pg_class c
@@ -65,6 +65,8 @@ begin
       execute pg_catalog.format('grant %s on %s to relay_worker', v_rights, v_table);
     end loop;
     grant insert (os_user, host, run, command, filter, changed, reason) on relay.audit to relay_worker;
+    -- `relay erase` deletes the actions that name an erased value.
+    grant delete on relay.actions to relay_worker;
     grant select, delete, insert (adoption, source, job_id, job), update (reserved_at) on relay.own_reserved_jobs to relay_worker;
     grant insert on relay.own_delayed_jobs to relay_worker;
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
@@ -93,10 +95,13 @@ begin
     execute pg_catalog.format($viewer$
       grant usage on schema relay to %1$I;
       grant select on relay.migrations, relay.sinks, relay.routes, relay.handovers, relay.claims, relay.stuck_keys,
-                      relay.destinations, relay.holds, relay.paces, relay.live_relays, relay.figures, relay.figures_minutes,
-                      relay.cutovers, relay.cutover_log, relay.cutover_samples, relay.native_sessions, relay.audit, relay.actions,
-                      relay.running_jobs
+                      relay.destinations, relay.paces, relay.live_relays, relay.figures, relay.figures_minutes,
+                      relay.cutovers, relay.cutover_log, relay.cutover_samples, relay.native_sessions, relay.audit, relay.running_jobs
          to %1$I;
+      grant select (id, sink, kind, key, header, reason, role, since, until) on relay.holds to %1$I;
+      grant select (id, name, filter, counted, is_exact, person, reason, counted_at, confirmed_at, runner, changed_at, outcome, error,
+                    finished_at)
+         on relay.actions to %1$I;
       grant select (place, id, sink, shard, kind, key, message_id, dedupe_key, state, run_at, expires_at, attempts, last_error,
                     created_at)
          on relay.messages to %1$I;
@@ -115,7 +120,7 @@ begin
   end loop;
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_operator') then
     grant select, delete on relay.outbox, relay.dead, relay.arrived to relay_operator;
-    grant select on relay.messages to relay_operator;
+    grant select on relay.messages, relay.holds, relay.actions to relay_operator;
     grant select (headers) on relay.history_batches to relay_operator;
     -- A requeue locks the dead row, and copies it to the outbox. The lock needs UPDATE on some column of relay.dead. `shard` is harmless,
     -- because a requeue ignores it.
@@ -135,6 +140,7 @@ begin
     grant update (share, changed_at) on relay.cutovers to relay_operator;
     grant insert (adoption, step, share, person, details) on relay.cutover_log to relay_operator;
     grant insert, update, delete on relay.actions to relay_operator;
+    grant select, insert, delete on relay.ended_sessions to relay_operator;
     grant insert (os_user, host, run, command, filter, changed, reason) on relay.audit to relay_operator;
     grant execute on function relay.matches, relay.unclaimed, relay.newly_claimed, relay.withdraw, relay.set_run_at
        to relay_operator;

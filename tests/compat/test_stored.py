@@ -74,7 +74,9 @@ COMMANDS = {
         "publish stream.made [1] --priority urgent --json",
         "pause paused --reason again --json",
         "dead show 999999 --json",
-        "erase --key d --yes --json",
+        # Without a relay, the reserved job would make a real erasure by key fail.
+        "erase --key d --dry-run --json",
+        "erase 999999 --yes --json",
     ],
     35: [f"messages show {JID} --json", "apply --drain --json"],
     39: ["adopt plan notes --sink-type redis-stream --json", "adopt inventory notes --payload --json"],
@@ -238,7 +240,7 @@ def free_what_waits(deployment):
         "keys release stuck --sink keys",
     ]  # fmt: skip
     if deployment.release.schema >= 20:
-        steps += ["release-hold --all"]
+        steps += ["release-hold --all", "dead requeue --expired --yes"]
         deployment.sql("update todo set run_at = now()")
     if deployment.release.schema >= 40:
         steps += ["keys release failing --sink billing"]

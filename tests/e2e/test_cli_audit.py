@@ -7,12 +7,22 @@ import socket
 from typing import Any
 
 import psycopg
+from psycopg.types.json import Jsonb
 
 from tests.harness.command import SINKS, Command
+from tests.harness.old_schemas import old_schema
+from tests.harness.queries import value
+from tests.servers.postgres import migrate
 
 DEAD = """
 insert into relay.dead (id, sink, shard, kind, payload, message_id, attempts, error, created_at)
 select n, 'emails', 0, 'Send', '{}', gen_random_uuid(), 1, 'no', now() from generate_series(1, 1500) n
+"""
+EARLIER_RUN = """
+insert into relay.audit (os_user, host, run, command, filter, changed) values ('a', 'b', gen_random_uuid(), 'c', %s, 1)
+"""
+EARLIER_ACTION = """
+insert into relay.actions (name, filter, chosen, counted, is_exact, person) values ('hold', %s, '{}', 1, true, 'a')
 """
 
 
@@ -53,3 +63,25 @@ def test_no_change_without_its_row(relay: Command, conn: psycopg.Connection[Any]
     assert relay.run("dead", "discard", "--all", "--yes").returncode == 1
 
     assert conn.execute("select count(*) from relay.dead").fetchone() == (1500,)
+
+
+def test_an_upgrade_hides_the_values_of_earlier_filters(database_url: str) -> None:
+    filters = [
+        {"header": ["Authorization", "t0ken"], "sink": "emails"},
+        {"header": " Authorization: t0ken=", "key": "t0ken"},
+        {"keys": ["t0ken"], "error": "t0ken", "dedupe-key": "t0ken", "check": ["curl -u t0ken"]},
+        ["header"],
+    ]
+    with psycopg.connect(database_url, autocommit=True) as conn:
+        conn.execute(old_schema(50))
+        for one in filters:
+            conn.execute(EARLIER_RUN, [Jsonb(one)])
+        conn.execute(EARLIER_ACTION, [Jsonb({"header": "Authorization=t0ken", "kind": "a"})])
+        migrate(database_url)
+        assert [one for (one,) in conn.execute("select filter from relay.audit order by id")] == [
+            {"header": ["Authorization", "(hidden)"], "sink": "emails"},
+            {"header": "Authorization=(hidden)", "key": "(hidden)"},
+            {"keys": ["(hidden)"], "error": "(hidden)", "dedupe-key": "(hidden)", "check": ["(hidden)"]},
+            ["header"],
+        ]
+        assert value(conn, "select filter from relay.actions") == {"header": "Authorization=(hidden)", "kind": "a"}

@@ -59,6 +59,7 @@ CORE = (
     "integration/database/test_versions.py::test_a_script_refuses_another_version",
     *_files("security", "inventory"),
     "security/test_dashboard.py::test_a_mask_reaches_the_arguments_of_a_sidekiq_job",
+    "security/test_dashboard.py::test_a_copy_of_the_cookie_ends_with_the_session",
     "e2e/test_cli_dead.py::test_only_an_id_or_the_option_requeues_an_expired_message",
     *(f"{file}::{name}" for file, name in planted.TESTS.values()),
 )

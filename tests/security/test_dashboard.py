@@ -14,6 +14,7 @@ from starlette.routing import Route
 from relay.dashboard import access
 from relay.dashboard.actions.kinds import KINDS
 from relay.dashboard.app import PAGES, routes
+from tests.harness.command import Command
 from tests.harness.dashboard import PASSWORD, RUNNING, SCHEDULE, Client, Served, Stage, links, next_page, words
 from tests.hostile.rows import HOSTILE
 
@@ -166,6 +167,52 @@ def test_a_cookie_holds_while_secret_and_password_do(stage: Stage, monkeypatch: 
     assert [status(SECRET), status("t" * 32), status(None)] == [200, 303, 303]
     monkeypatch.setattr("tests.harness.dashboard.USERS", '[dashboard.users.olga]\npassword = "another password"\n')
     assert status(SECRET) == 303
+
+
+def test_a_copy_of_the_cookie_ends_with_the_session(stage: Stage, served: Served) -> None:
+    olga, elsewhere, copy = served.user(), served.user(), served.stranger()
+    copy.session.cookies.update(olga.session.cookies)
+    token = copy.token()
+    copy.page("/routes")
+    olga.post("/logout")
+    assert copy.post("/actions", token=token, action="pause", sink="orders").status_code == 403
+    assert copy.get("/routes", allow_redirects=False).status_code == 303
+    elsewhere.page("/routes")
+
+
+def test_a_sign_out_reaches_the_processes_that_share_the_secret(stage: Stage) -> None:
+    (id,) = stage.dead()
+    with stage.serve(secret=SECRET) as first, stage.serve(secret=SECRET) as second:
+        root, copy = first.user("root"), second.stranger()
+        copy.session.cookies.update(root.session.cookies)
+        copy.page("/routes")
+        assert root.post("/logout").status_code == 303
+        assert copy.get("/routes", allow_redirects=False).status_code == 303
+
+        stage.sql("revoke select on relay.ended_sessions from relay_operator")
+        copy.page("/routes")
+        assert copy.get(f"/dead/{id}?show=text").status_code == 403
+        assert copy.post("/actions", action="pause", sink="orders").status_code == 503
+
+
+def test_no_filter_shows_a_viewer_its_value_or_outlasts_an_erasure(stage: Stage) -> None:
+    relay = Command(stage.url, stage.folder)
+    write = "insert into relay.outbox (kind, key, dedupe_key, payload, headers) values ('Send', %s, %s, '1', %s)"
+    for option in ("--header=Authorization=t0ken", "--key=t0ken", "--dedupe-key=t0ken"):
+        stage.sql(write, "t0ken", "t0ken", '{"Authorization": "t0ken"}')
+        assert relay.json("messages", "cancel", option, "--sink=emails", "--yes")["matched"] == 1
+    relay("hold", "--header", 'Authorization:="t0ken"', "--reason", "leaked")
+    with stage.serve() as served:
+        root, vera = served.user("root"), served.user("vera")
+        root.act("hold", header="Authorization: t0ken")
+        assert stage.count("holds where header_values[1] = '\"t0ken\"'") == 2
+        for path in ("/", "/audit", "/actions", "/actions/1", "/keys"):
+            assert "t0ken" not in vera.page(path), path
+        assert vera.page("/audit").count("Authorization") == 3
+        root.act("hold", key="t0ken")
+    relay("release-hold", "--all")
+    relay("erase", "--header", "Authorization=t0ken", "--yes")
+    assert "t0ken" not in str(contents(stage))
 
 
 def test_a_proxy_is_believed_only_with_its_secret(stage: Stage, served: Served) -> None:

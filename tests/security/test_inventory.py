@@ -58,8 +58,8 @@ WRITERS_COLUMNS = {
     "expires_at", "on_duplicate", "max_wait", "priority",
 }  # fmt: skip
 VIEWERS_TABLES = {
-    "migrations", "sinks", "routes", "handovers", "claims", "stuck_keys", "destinations", "holds", "paces",
-    "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions",
+    "migrations", "sinks", "routes", "handovers", "claims", "stuck_keys", "destinations", "paces",
+    "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit",
     "cutover_samples", "running_jobs", "schedule_pauses", "source_tables", "triggered_tables", "adoption_owners",
     "message_id_styles",
 }  # fmt: skip
@@ -165,7 +165,7 @@ def test_who_may_do_what_to_tables(world: World) -> None:
     }
     assert {row[2] for row in rows if row[0] == "audit"} == {"SELECT"}, "nobody rewrites the audit log"
     of_actions = {row[2] for row in rows if row[:2] == ("actions", "relay_worker")}
-    assert of_actions == {"SELECT"}, "else an operator resumes what a worker chose"
+    assert of_actions == {"SELECT", "DELETE"}, "else an operator resumes what a worker chose"
 
 
 def test_a_viewer_only_reads_and_an_operator_changes_little(world: World) -> None:
@@ -184,12 +184,16 @@ def test_a_viewer_only_reads_and_an_operator_changes_little(world: World) -> Non
     assert {right for _, right, _ in viewer} == {"SELECT"}
     assert {table for table, _, column in viewer if column is None} == VIEWERS_TABLES
     assert {table for table, _, column in viewer if column} == {
-        *("outbox", "messages", "dead", "history_batches", "schedules")
+        *("outbox", "messages", "dead", "history_batches", "schedules", "holds", "actions")
     }
     assert {column for *_, column in viewer} & {"payload", "payloads", "body", "bodies", "headers", "native"} == set()
     assert viewer <= operator
     assert {(table, right) for table, right, column in operator - viewer if column is None} == {
-        *((table, "SELECT") for table in ("outbox", "dead", "arrived", "messages", "outbox_id_seq")),
+        *(
+            (table, "SELECT")
+            for table in ("outbox", "dead", "arrived", "messages", "outbox_id_seq", "holds", "actions")
+        ),
+        *(("ended_sessions", right) for right in ("SELECT", "INSERT", "DELETE")),
         *((table, "INSERT") for table in ("stuck_keys", "withdrawn", "actions")),
         *((table, "UPDATE") for table in ("stuck_keys", "actions")),
         *((table, "DELETE") for table in ("outbox", "dead", "arrived", "holds", "actions", "schedule_pauses")),

@@ -31,6 +31,8 @@ NO_VIEWER = (
     ),
     "select native from relay.outbox",
     "select headers from relay.messages",
+    "select header_values from relay.holds",
+    "select chosen from relay.actions",
     "select headers from relay.history_batches",
     "select from relay.dead where payload::text like '%4111%'",
     "delete from relay.dead",

@@ -75,7 +75,7 @@ def test_every_action_is_done_and_audited_in_the_user_s_name(stage: Stage) -> No
     role = f"operator_{stage.conn.info.dbname}"
     assert sorted(audited) == sorted((kind.command, "olga", role, "a test") for kind in ours)
     (filter,) = stage.sql("select filter from relay.audit order by id")[0]
-    assert filter == {"kind": "Send*", "error": "is full", "dashboard_action": 1}
+    assert filter == {"kind": "Send*", "error": "(hidden)", "dashboard_action": 1}
 
 
 @pytest.mark.long

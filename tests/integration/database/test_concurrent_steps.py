@@ -31,7 +31,7 @@ from tests.servers.pgbouncer import run_pgbouncer
 
 FILES = migrations()
 NEXT = FILES[-1].version + 1
-SMALL = ["migrations", "sinks", "routes", "relays"]
+SMALL = ["migrations", "sinks", "routes", "relays", "audit", "actions"]
 """The tables whose size does not depend on the traffic."""
 FILL = """
 set local session_replication_role = replica;

@@ -25,7 +25,6 @@ SCANS = {
             "admin/erase/find",
             "admin/erase/owners",
             "admin/erase/undelivered_ids",
-            "admin/erase/mentions",
             "admin/dead/requeued_in_history",
         ),
     ),

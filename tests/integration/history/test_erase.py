@@ -134,9 +134,14 @@ def test_what_it_refuses(site):
     assert SECRET not in said + asked.stderr
 
 
-def test_an_earlier_command_that_named_the_key_is_reported(site):
+def test_only_an_active_hold_keeps_the_key_of_an_earlier_command(site):
+    site.outbox.insert(key=SECRET)
+    site.deliver()
+    site.run("replay", "--sink", "old", "--key", SECRET, "--yes")
     site.run("hold", "--key", SECRET, "--reason", "test")
-    assert site.json("erase", "--key", SECRET, "--yes")["mentions"] == {"relay.audit": 1, "relay.holds": 1}
+    assert site.json("erase", "--key", SECRET, "--yes")["mentions"] == {"relay.holds": 1}
+    site.run("release-hold", "--all")
+    assert places_with(site, SECRET) == set()
 
 
 def test_a_claimed_message_is_erased_after_its_settle(site):
