@@ -57,8 +57,8 @@ REFUSES: Final = _kind(
 DROPS: Final = _kind(
     "nats_no_interest",
     "problem",
-    "A stream with interest retention acknowledges a message that no consumer wants, and deletes it at once.",
-    "Create the durable consumers before the relay sends. If the sink keeps a history, replay what they missed.",
+    "The stream would delete each message at once, so the relay keeps the messages in the outbox.",
+    "Create the durable consumers. If the messages need none, give the sink allow_loss = true.",
     when="A stream with interest retention has no consumer.",
     check="`nats stream info STREAM` shows the retention and the number of consumers.",
 )

@@ -45,6 +45,9 @@ class NatsOptions(BrokerOptions):
     """The prefix of the subjects on which acknowledgements arrive. The user must be allowed to subscribe there."""
     tls_first: bool = False
     """True for a server with `handshake_first`, which expects TLS before it sends its greeting."""
+    allow_loss: bool = False
+    """True to publish even if a stream with interest retention has no consumer for the subject, and so drops the
+    message. By default, the message waits in the outbox."""
 
     @classmethod
     def check_location(cls, location: Location) -> None:

@@ -15,7 +15,8 @@ from typing import Any, Final
 from sinks.base import BadOption, Message, SinkConfig, SinkUnavailable
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.nats.connection import NatsConnection, Refused
-from sinks.nats.doctor import examine
+from sinks.nats.doctor import DROPS, examine
+from sinks.nats.interest import InterestCheckingConnection
 from sinks.nats.options import NatsOptions
 from sinks.nats.publications import Publication, PublicationMaker
 from sinks.nats.results import NatsTracker
@@ -60,7 +61,9 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
         return self._maker.subjects.of(message)
 
     def new_connection(self, address: Address) -> NatsConnection:
-        return NatsConnection(self.config, address)
+        if self.config.options.allow_loss:
+            return NatsConnection(self.config, address)
+        return InterestCheckingConnection(self.config, address, self._maker.subjects.pattern)
 
     def encode(self, message: Message, position: int) -> Publication:
         return self._maker.make(message, position)
@@ -81,7 +84,9 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
         return NatsTracker(self.call, self._maker.subjects.pattern, notes)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
-        yield from self.call(partial(examine, pattern=self._maker.subjects.pattern, backlog=backlog))
+        for finding in self.call(partial(examine, pattern=self._maker.subjects.pattern, backlog=backlog)):
+            if not (finding.kind is DROPS and self.config.options.allow_loss):
+                yield finding
 
     async def _depth(self, wanted: Wanted, connection: NatsConnection) -> int:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 from urllib.parse import quote
@@ -45,8 +46,16 @@ class Subjects:
 
 def matches(pattern: str, subject: str) -> bool:
     """Return whether a wildcard pattern matches a literal subject."""
-    tokens = [{"*": r"[^.]+", ">": ".+"}.get(token) or re.escape(token) for token in pattern.split(".")]
-    return re.fullmatch(r"\.".join(tokens), subject) is not None
+    return any_of([pattern]).fullmatch(subject) is not None
+
+
+def any_of(patterns: Iterable[str]) -> re.Pattern[str]:
+    """Return a regular expression whose `fullmatch` takes the subjects that match one of the wildcard patterns."""
+    return re.compile("|".join(map(_expression_of, patterns)))
+
+
+def _expression_of(pattern: str) -> str:
+    return r"\.".join({"*": r"[^.]+", ">": ".+"}.get(token) or re.escape(token) for token in pattern.split("."))
 
 
 @lru_cache(maxsize=256)

@@ -2,4 +2,5 @@
 senders.
 
 Start with `stream.py`. Then read `fence.py`, `plan.py` (the commands), `script.py` (the call) and `fence.lua`.
+`guard.py` has the safeguards against losing a message in Redis.
 """

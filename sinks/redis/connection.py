@@ -44,9 +44,13 @@ class RedisConnection:
         """Connect, unless connected already. Raises `SinkUnavailable` if it cannot be reached now."""
         self.pool.release(self._connect())
 
-    def call(self, *requests: bytes) -> list[Any]:
+    def call(self, *requests: bytes, follow_up: Callable[[Any], bytes | None] | None = None) -> list[Any]:
         """Send packed requests (see `request`) in a pipeline, and return their replies. An error reply to any but the
         first request is returned, not raised.
+
+        Args:
+            follow_up: makes one more request, or None, from the first reply. It goes over the same socket, which a
+                second call would not guarantee.
 
         Raises:
             SinkUnavailable: there is no answer, or the server refused the first request. The connection is dropped, so
@@ -62,7 +66,11 @@ class RedisConnection:
             connection.send_packed_command(requests[1:], check_health=False)
             replies = [connection.read_response()]
             was_answered = True
-            return replies + [_read_reply(connection) for _ in requests[1:]]
+            replies += [_read_reply(connection) for _ in requests[1:]]
+            if follow_up and (last_request := follow_up(replies[0])):
+                connection.send_packed_command([last_request], check_health=False)
+                replies.append(_read_reply(connection))
+            return replies
         except redis.exceptions.NoScriptError:
             if len(requests) > 1:
                 connection.disconnect()

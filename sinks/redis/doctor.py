@@ -14,7 +14,8 @@ from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.quantities import about_size
 from sinks.redis.connection import RedisConnection, request
 from sinks.redis.errors import client_refused
-from sinks.redis.server import eviction_risk, read_info
+from sinks.redis.server import read_info
+from sinks.redis.url import RedisOptions
 
 FULL_FRACTION: Final = 0.9
 """The fraction of `maxmemory` above which a server counts as full."""
@@ -26,11 +27,10 @@ _kind: Final = partial(BuiltInKind.on_page, "redis")
 EVICTION: Final = _kind(
     "redis_eviction",
     "problem",
-    "The relay deletes a message when Redis has acknowledged it. If Redis then evicts it, the message is lost.",
+    "Redis deletes messages when it is full, so the relay keeps them in the outbox.",
     "Set maxmemory-policy to noeviction, also in redis.conf. Keep caches on another server.",
-    when="`maxmemory-policy` is not `noeviction`. When Redis is full, an `allkeys-*` policy can evict messages. A "
-    "`volatile-*` policy can evict the [fence records](../../start/concepts.md) that prevent duplicates.",
-    check="`redis-cli info memory` shows `maxmemory_policy`.",
+    when="Redis has `maxmemory` and an `allkeys-*` policy, and the sink does not have `allow_loss`.",
+    check="`redis-cli info memory` shows `maxmemory` and `maxmemory_policy`.",
 )
 PERSISTENCE: Final = _kind(
     "redis_persistence",
@@ -58,8 +58,7 @@ MEMORY: Final = _kind(
     "Raise maxmemory if the host has the memory, add consumers, or give the sink a window.",
     when="The used memory plus the estimated size of the sink's due messages exceeds 90% of `maxmemory`. Without "
     "`maxmemory`, the limit is the host's memory. If the sink has a window, only the used memory counts.",
-    check="Without the sink's key `maxlen`, a stream also keeps the entries that were consumed. With it, Redis trims "
-    "the oldest entries, even unread ones.",
+    check="Without the sink's key `maxlen`, a stream also keeps the entries that were consumed.",
 )
 REPLICA: Final = _kind(
     "redis_replica",
@@ -131,7 +130,9 @@ def examine_writes(connection: RedisConnection, writes: Sequence[Write]) -> Iter
             yield WRONG_TYPE.found(f'key "{key}" is a {result.decode()}, but the sink needs a {expected}')
 
 
-def examine_server(connection: RedisConnection, backlog: Backlog, share: float) -> Iterator[Finding]:
+def examine_server(
+    connection: RedisConnection, backlog: Backlog, share: float, sink_options: RedisOptions
+) -> Iterator[Finding]:
     """Yield the findings about one server, which gets the fraction `share` of the backlog. Raises `SinkUnavailable` if
     it cannot be reached."""
     connection.open()
@@ -147,18 +148,23 @@ def examine_server(connection: RedisConnection, backlog: Backlog, share: float) 
         detail = f"Redis at {name} does not tell {', '.join(hidden_fields)}: the sink's user needs the command INFO"
         user = shlex.quote(options.get("username") or "default")
         yield NOT_CHECKED.found(detail, f"{cli} acl setuser {user} +info")
+    if not sink_options.allow_loss:
+        yield from _examine_eviction(info, name, cli)
     yield from _examine_durability(info, name, cli)
     yield from _examine_memory(info, name, cli, backlog, share)
+
+
+def _examine_eviction(info: Mapping[str, Any], name: str, cli: str) -> Iterator[Finding]:
+    policy = str(info.get("maxmemory_policy"))
+    if info.get("maxmemory") and policy.startswith("allkeys-"):
+        detail = f"Redis at {name} has maxmemory and maxmemory-policy {policy}"
+        yield EVICTION.found(detail, f"{cli} config set maxmemory-policy noeviction")
 
 
 def _examine_durability(info: Mapping[str, Any], name: str, cli: str) -> Iterator[Finding]:
     if info.get("role") == "slave":
         primary = f"{info.get('master_host')}:{info.get('master_port')}"
         yield REPLICA.found(f"Redis at {name} is a replica of {primary}", f"{cli} role")
-    policy = info.get("maxmemory_policy", "noeviction")
-    if policy != "noeviction":
-        detail = f"Redis at {name} has maxmemory-policy {policy}: under memory pressure {eviction_risk(policy)}"
-        yield EVICTION.found(detail, f"{cli} config set maxmemory-policy noeviction")
     if info.get("aof_enabled") == 0:
         yield PERSISTENCE.found(f"Redis at {name} has no append-only file", f"{cli} config set appendonly yes")
     for field, retry_command in (("rdb_last_bgsave_status", "bgsave"), ("aof_last_write_status", "bgrewriteaof")):

@@ -24,7 +24,7 @@ BEFORE = "BEFORE"
 # These errors mean that the whole server is unavailable or refuses this client, so no message is at fault.
 _SERVER_UNAVAILABLE = re.compile(
     r"(?:^|[\s-])(?:OOM|READONLY|LOADING|MISCONF|NOREPLICAS|MASTERDOWN|CLUSTERDOWN|TRYAGAIN|MOVED|ASK|CROSSSLOT|BUSY"
-    r"|NOAUTH|WRONGPASS|DENIED)\b|Script attempted to access"
+    r"|NOAUTH|WRONGPASS|DENIED|EVICTING)\b|Script attempted to access"
 )
 
 _CODE_OF_CLASS: dict[type[redis.RedisError], str] = {
@@ -50,10 +50,15 @@ _CLIENT_REFUSED = re.compile(
     r"^(?:NOAUTH|WRONGPASS|DENIED)\b|^NOPERM\b(?!.*\bkeys?\b)|^CLUSTERDOWN The cluster|unknown (?:redis )?command",
     re.IGNORECASE,
 )
+_DEMOTED = re.compile(r"^UNBLOCKED\b|WAIT cannot be used with")
 _BAD_SCORE = "not a valid float"
 _UNDECLARED = "script tried accessing undeclared key"
 _TOO_LARGE = re.compile(r"too large to be stored|exceeds maximum allowed size", re.IGNORECASE)
 _REMEDIES = {
+    # The relay's own scripts report the first three.
+    "EVICTING with": "use noeviction or a volatile-* policy, or give the sink allow_loss = true",
+    "FULL maxlen": "let the group catch up, destroy it, raise maxlen, or give the sink allow_loss = true",
+    "PAUSED and": "resume the queue",
     _UNDECLARED: "start Dragonfly with --default_lua_flags=allow-undeclared-keys",
     "cluster support disabled": 'remove "+cluster" from the url',
     "DB index is out of range": "correct the database number at the end of the url",
@@ -84,6 +89,15 @@ def client_refused(reason: str) -> bool:
     """Return whether the error text `reason` (from `describe`) would come from every node of a cluster: a failed login,
     a denied or unknown command, or a cluster that is down."""
     return bool(_CLIENT_REFUSED.search(reason))
+
+
+def is_wait_denied(reason: str) -> bool:
+    """Return whether an error of `WAIT` (from `describe`) says that the command is unavailable to this client.
+
+    Proxies and managed services each have their own text for that. So any error counts, except those of a server that
+    is in trouble or has become a replica.
+    """
+    return not (_SERVER_UNAVAILABLE.search(reason) or _DEMOTED.search(reason))
 
 
 def moved_to(reason: str) -> tuple[str, int] | None:

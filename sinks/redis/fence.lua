@@ -1,4 +1,4 @@
--- Pushes one batch at most once, whoever asks again.
+-- Pushes one batch at most once, whoever asks again. It follows trim.lua, and runs inside guard.lua.
 --
 -- KEYS: the mark of this claim, the marks of earlier claims, marks that may go; in a cluster also the destinations.
 --       Elsewhere they are left out: a queue that an ACL denies would refuse the whole call, and not only its own
@@ -121,8 +121,10 @@ end
 local at, position, unmet = FIRST + 1 + EARLIER, 0, false
 while at <= #ARGV do
   local fixed = tonumber(ARGV[at])
-  local command = {unpack(ARGV, at + 1, at + fixed)}
+  local command, full = without_trimming({unpack(ARGV, at + 1, at + fixed)})
   at = at + 1 + fixed
+  fixed = #command
+  unmet = unmet or full
   local count, width, singly = tonumber(ARGV[at]), tonumber(ARGV[at + 1]), ARGV[at + 2] == '1'
   at = at + 3
   -- The next call has `size` arguments, for the first `waiting` of `members`. Both tables are used again.
@@ -156,6 +158,7 @@ while at <= #ARGV do
   end
   unmet = count == 0 and error_of(redis.pcall(unpack(command)))
 end
+trim_streams()
 
 local mark = {'done'}
 for i = 1, #failed, 2 do mark[#mark + 1] = failed[i] .. ' ' .. failed[i + 1] end

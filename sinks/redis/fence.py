@@ -123,7 +123,7 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
         mark = mark_key(UUID(int=0))
         writes = [("string", ("GET", mark)), ("string", ("SET", mark, "")), *self._example_writes(backlog.destinations)]
         for connection in servers:
-            yield from examine_server(connection, backlog, 1 / len(servers))
+            yield from examine_server(connection, backlog, 1 / len(servers), self.config.options)
             yield from examine_writes(connection, writes)
 
     def _example_writes(self, destinations: Sequence[str]) -> list[Write]:

@@ -143,7 +143,7 @@ class Plan:
         return {slot: Part(groups[slot], withdrawn[slot], self._key_numbers, self.ledger) for slot in slots}
 
     def outcomes(self, statuses: Mapping[int, str]) -> dict[int, Outcome]:
-        """Convert the statuses that `run_script` returns into outcomes, both by `Message.id`.
+        """Convert the statuses that `FenceScript.run` returns into outcomes, both by `Message.id`.
 
         Also stores the ids of stream entries in `positions`.
         """

@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
-from redis.exceptions import NoScriptError
-
-from sinks.base import Batch, ClaimRevoked, SinkUnavailable
-from sinks.redis.connection import Argument, bulks, pairs, request
+from sinks.base import Batch, ClaimRevoked, SinkConfig, SinkUnavailable
+from sinks.redis.connection import Argument, bulks, pairs
 from sinks.redis.errors import describe
+from sinks.redis.guard import Call, GuardedScript
 from sinks.redis.plan import Part
+from sinks.redis.url import RedisOptions
 
-SCRIPT: Final = Path(__file__).with_name("fence.lua").read_bytes()
-SHA: Final = hashlib.sha1(SCRIPT, usedforsecurity=False).hexdigest()
+SCRIPT: Final = b"".join(Path(__file__).with_name(name).read_bytes() for name in ("trim.lua", "fence.lua"))
 
 MARK_TTL_S: Final = 7 * 24 * 3600
 """Seconds after which a fence record expires if no worker deletes it. It must outlast any stall of a worker."""
-
-Call = Callable[..., list[Any]]
-"""Sends requests and gives their answers, as `RedisConnection.call` does."""
 
 
 def mark_key(token: UUID, tag: str | None = None) -> str:
@@ -30,51 +26,43 @@ def mark_key(token: UUID, tag: str | None = None) -> str:
     return f"outbox-relay:mark:{token.hex}" if tag is None else f"outbox-relay:mark:{{{tag}}}:{token.hex}"
 
 
-def run_script(
-    call: Call, batch: Batch, part: Part, settled: Sequence[UUID], replicas: int, timeout: float, tag: str | None = None
-) -> dict[int, str]:
-    """Push `part` of a batch by running `fence.lua` through `call`, and return statuses by `Message.id`.
+class FenceScript:
+    """One sender's `fence.lua`."""
 
-    A status is an error, `BEFORE` if an earlier claim pushed the message, or `AT` followed by a stream entry's id.
-    Messages without a status were pushed.
+    def __init__(self, config: SinkConfig[RedisOptions]) -> None:
+        self._script = GuardedScript(SCRIPT, config)
 
-    Args:
-        settled: tokens of settled claims, whose fence records the script deletes.
-        replicas: the number of replicas that must confirm the push.
-        timeout: the send time-out in seconds; half of it is the wait for replicas.
-        tag: the slot's hash tag in a cluster, or None if the part is the whole batch.
+    def run(
+        self, call: Call, batch: Batch, part: Part, settled: Sequence[UUID], replicas: int, tag: str | None = None
+    ) -> dict[int, str]:
+        """Push `part` of a batch through `call`, and return statuses by `Message.id`.
 
-    Raises:
-        SinkUnavailable: no message of the part is known to be delivered.
-        ClaimRevoked: a later claim holds these messages.
-    """
-    arguments = _arguments(batch, part, settled, tag)
-    wait = [request("WAIT", replicas, int(timeout * 500))] if replicas else []
-    try:
-        reply, *wait_replies = call(_pack_request(["EVALSHA", SHA, *arguments], part), *wait)
-    except NoScriptError:
-        # The script has not run, so it is safe to send it in full. EVAL also caches it for the next call.
-        reply, *wait_replies = call(_pack_request(["EVAL", SCRIPT, *arguments], part), *wait)
+        A status is an error, `BEFORE` if an earlier claim pushed the message, or `AT` followed by a stream entry's id.
+        Messages without a status were pushed.
+
+        Args:
+            settled: tokens of settled claims, whose fence records the script deletes.
+            replicas: as for `GuardedScript.run`.
+            tag: the slot's hash tag in a cluster, or None if the part is the whole batch.
+
+        Raises:
+            SinkUnavailable: no message of the part is known to be delivered.
+            ClaimRevoked: a later claim holds these messages.
+        """
+        pack = partial(_pack_request, _arguments(batch, part, settled, tag), part)
+        return self._script.run(call, pack, replicas, partial(_read_statuses, batch))
+
+
+def _read_statuses(batch: Batch, reply: Any) -> dict[int, str]:
     match reply:
         case [b"revoked"]:
             raise ClaimRevoked(f"claim {batch.token} is revoked: a later claim holds its messages")
         case [b"refused", error]:
             raise SinkUnavailable(describe(error.decode(errors="replace")), unknown=False)
         case [b"done", *statuses]:
-            if replicas:
-                check_replicas(replicas, wait_replies[0])
             return {int(message_id): error.decode(errors="replace") for message_id, error in pairs(statuses).items()}
         case _:
             raise SinkUnavailable("unexpected answer from the script", unknown=True)
-
-
-def check_replicas(replicas: int, wait_reply: Any) -> None:
-    """Raise `SinkUnavailable` unless the reply to `WAIT` confirms at least `replicas` replicas."""
-    if isinstance(wait_reply, Exception):
-        raise SinkUnavailable(describe(wait_reply), unknown=True)
-    if wait_reply < replicas:
-        # The primary has the batch. A repeated call pushes nothing, and waits for the replicas again.
-        raise SinkUnavailable(f"{wait_reply} of {replicas} replicas confirmed in time", unknown=True)
 
 
 def _arguments(batch: Batch, part: Part, settled: Sequence[UUID], tag: str | None) -> list[Argument]:
@@ -99,6 +87,6 @@ def _join_numbers(numbers: Iterable[int]) -> str:
     return ",".join(map(str, numbers))
 
 
-def _pack_request(arguments: list[Argument], part: Part) -> bytes:
-    count = b"*%d\r\n" % (len(arguments) + part.arguments)
-    return b"".join([count, bulks(arguments), *part.packed])
+def _pack_request(arguments: list[Argument], part: Part, *command: Argument) -> bytes:
+    count = b"*%d\r\n" % (len(command) + len(arguments) + part.arguments)
+    return b"".join([count, bulks(command), bulks(arguments), *part.packed])

@@ -53,15 +53,14 @@ class _Unconfirmed(Exception):
 class SentinelFence(ServerFence):
     """Pushes batches to the primary that the URL's sentinels name.
 
-    Unless `wait_replicas` is set, every replica that could be promoted must confirm a batch, so that the next primary
-    has it.
+    By default, every replica that could be promoted must confirm a batch, so that the next primary has it.
     """
 
     def __init__(self, location: Location, config: SinkConfig[RedisOptions], cluster_refusal: str) -> None:
         super().__init__(location, config, cluster_refusal)
         self._location = location
         self._service = location.service
-        self._wait_replicas = config.options.wait_replicas
+        self._wait_replicas = config.options.fixed_replicas
         self._address: Address | None = None
         self._sentinels = [RedisConnection(pool) for pool in sentinel_pools(location, config)]
         self._silent_until: dict[RedisConnection, float] = {}

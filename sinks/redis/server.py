@@ -1,11 +1,10 @@
-"""The fence on a single Redis server, and the checks of a server's settings when a sink opens."""
+"""The fence on a single Redis server, and what a sink reads of a server's settings when it opens."""
 
 from __future__ import annotations
 
 import socket
 import threading
 import time
-from functools import cache
 from typing import Any, Final
 
 import redis
@@ -14,7 +13,7 @@ from sinks.base import Batch, Outcome, SinkConfig, SinkUnavailable
 from sinks.basics.events import Events
 from sinks.redis.connection import RedisConnection, pool_at
 from sinks.redis.plan import Plan
-from sinks.redis.script import run_script
+from sinks.redis.script import FenceScript
 from sinks.redis.url import Location, RedisOptions
 
 log = Events("sinks.redis")
@@ -69,6 +68,7 @@ class ServerFence:
         """The connection to the last known primary."""
         self.largest_argument = LARGEST_ARGUMENT
         self._config = config
+        self._script = FenceScript(config)
         self._cluster_refusal = cluster_refusal
         host, port = location.options.get("host"), location.options.get("port", 6379)
         self._resolved_name = ResolvedName(host, port) if host else None
@@ -78,7 +78,7 @@ class ServerFence:
         self.connection.open()
         if read_info(self.connection, "cluster").get("cluster_enabled"):
             raise SinkUnavailable(self._cluster_refusal, unknown=False)
-        self.largest_argument = check_server(self.connection)
+        self.largest_argument = read_largest_argument(self.connection)
 
     def close(self) -> None:
         self.connection.drop()
@@ -93,10 +93,9 @@ class ServerFence:
 
     def push(self, batch: Batch, plan: Plan) -> dict[int, Outcome]:
         """Push a batch, and return outcomes by id. Unlisted messages are delivered. Raises as `Sink.send` does."""
-        timeout = self._config.send_timeout
         try:
             replicas = self.locate_primary()
-            statuses = run_script(self.connection.call, batch, plan.whole(), batch.settled, replicas, timeout)
+            statuses = self._script.run(self.connection.call, batch, plan.whole(), batch.settled, replicas)
             self.confirm(replicas)
         except SinkUnavailable:
             self.close()
@@ -106,13 +105,13 @@ class ServerFence:
     def locate_primary(self) -> int:
         """Make the next call go to the current primary, dropping the connection if that has moved.
 
-        Return the number of replicas that must confirm a batch. Raises `SinkUnavailable` if the primary is not known.
+        Return the `replicas` of `GuardedScript.run`. Raises `SinkUnavailable` if the primary is not known.
         """
         peer = self.connection.peer
         if peer and self._resolved_name and self._resolved_name.has_moved_from(peer):
             log.info("redis_server moved from=%s: its name has another address now", peer, code="redis_moved")
             self.connection.drop()
-        return self._config.options.wait_replicas or 0
+        return self._config.options.fixed_replicas or 0
 
     def confirm(self, replicas: int) -> None:
         """Check that a push which `replicas` replicas confirmed will survive a fail-over.
@@ -130,29 +129,10 @@ def read_info(connection: RedisConnection, section: str) -> dict[str, Any]:
         return {}
 
 
-def check_server(connection: RedisConnection) -> int:
-    """Warn if the server may evict keys. Return its `proto-max-bulk-len` in bytes, or the default if that is hidden."""
-    warn_of_eviction(str(read_info(connection, "memory").get("maxmemory_policy", "unknown")))
+def read_largest_argument(connection: RedisConnection) -> int:
+    """Return the server's `proto-max-bulk-len` in bytes, or the default if that is hidden."""
     try:
         settings = redis.Redis(connection_pool=connection.pool).config_get("proto-max-bulk-len")
         return int(settings["proto-max-bulk-len"] or LARGEST_ARGUMENT)
     except (redis.RedisError, KeyError):
         return LARGEST_ARGUMENT
-
-
-@cache
-def warn_of_eviction(policy: str) -> None:
-    """Log the risk of a `maxmemory-policy` once per process. `"unknown"` means that the server hides its policy."""
-    text = "redis_eviction policy=%s: %s"
-    if policy == "unknown":
-        log.info(text, policy, "it should be noeviction, or Redis may drop what it acknowledged", code="redis_eviction")
-    elif policy != "noeviction":
-        advice = f"under memory pressure {eviction_risk(policy)}; use noeviction"
-        log.warning(text, policy, advice, code="redis_eviction")
-
-
-def eviction_risk(policy: str) -> str:
-    """Describe what an eviction policy other than `noeviction` may remove."""
-    if policy.startswith("volatile-"):
-        return "marks of unsettled batches may go, and with them the protection against duplicates"
-    return "delivered messages may be dropped"

@@ -26,8 +26,8 @@ from sinks.redis.cluster import Cluster, Tags, maps_to_one_slot, slot_of
 from sinks.redis.connection import RedisConnection, request
 from sinks.redis.errors import client_refused
 from sinks.redis.plan import Part, Plan
-from sinks.redis.script import mark_key, run_script
-from sinks.redis.server import LARGEST_ARGUMENT, check_server
+from sinks.redis.script import FenceScript, mark_key
+from sinks.redis.server import LARGEST_ARGUMENT, read_largest_argument
 from sinks.redis.url import Address, Location, RedisOptions
 
 TAGS: Final = Tags()
@@ -43,7 +43,7 @@ class ClusterServers:
         self.largest_argument = LARGEST_ARGUMENT
 
     def open(self) -> None:
-        self.largest_argument = check_server(self._cluster.read_layout())
+        self.largest_argument = read_largest_argument(self._cluster.read_layout())
 
     def close(self) -> None:
         self._cluster.drop()
@@ -53,6 +53,11 @@ class ClusterServers:
 
     def read(self, key: str, packed: bytes) -> Any:
         return self._cluster.call(slot_of(key), packed)[0]
+
+    def _replicas(self, slot: int) -> int:
+        """Return the number of replicas that must confirm a push to a slot."""
+        fixed_replicas = self._config.options.fixed_replicas
+        return self._cluster.replicas(slot) if fixed_replicas is None else fixed_replicas
 
 
 class SlotFence(ClusterServers):
@@ -71,6 +76,7 @@ class SlotFence(ClusterServers):
             )
         self._only_one_slot = maps_to_one_slot(key_of, per_key=False)
         super().__init__(location, config)
+        self._script = FenceScript(config)
         self._token: UUID | None = None
         self._replies: dict[int, dict[int, str]] = {}
         """The script's replies for the current claim, by slot.
@@ -106,7 +112,7 @@ class SlotFence(ClusterServers):
         return outcomes
 
     def _push_parts(self, batch: Batch, parts: Mapping[int, Part]) -> dict[int, dict[int, str] | SinkUnavailable]:
-        """Push each part. Return, by slot, the result of `run_script` or the error that prevented one."""
+        """Push each part. Return, by slot, the result of `FenceScript.run` or the error that prevented one."""
         # Another node may have taken over the slots of an unresponsive node.
         self._cluster.refresh(force=bool(self._unresponsive_nodes))
         results: dict[int, dict[int, str] | SinkUnavailable] = {}
@@ -137,11 +143,9 @@ class SlotFence(ClusterServers):
     def _push_part(
         self, batch: Batch, slot: int, part: Part, settled_tokens: Sequence[UUID]
     ) -> dict[int, str] | SinkUnavailable:
-        wait_replicas = self._config.options.wait_replicas
-        replicas = self._cluster.replicas(slot) if wait_replicas is None else wait_replicas
         call = partial(self._cluster.call, slot)
         try:
-            result = run_script(call, batch, part, settled_tokens, replicas, self._config.send_timeout, TAGS[slot])
+            result = self._script.run(call, batch, part, settled_tokens, self._replicas(slot), TAGS[slot])
         except SinkUnavailable as error:
             self._cluster.drop(slot)
             if error.unknown:

@@ -56,7 +56,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
     maxlen: int | None = Field(default=None, ge=1)
     """The approximate number of entries that a stream keeps (`MAXLEN ~`).
 
-    Older ones are deleted, even if unread. By default, all are kept.
+    By default, all are kept. While a consumer group needs this many entries, new messages wait in the outbox.
     """
     consumer_groups: tuple[str, ...] = ()
     """The consumer groups that must acknowledge this sink's messages before a hand-over moves keys away from it.

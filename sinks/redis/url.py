@@ -165,5 +165,19 @@ class RedisOptions(SinkOptions):
     wait_replicas: int | None = Field(default=None, ge=0)
     """The number of replicas that must confirm a batch before it counts as delivered (`WAIT`).
 
-    With sentinels or a cluster, the default is all replicas that could be promoted. With a single server, it is 0.
+    By default, all that could be promoted: those that the sentinels or the cluster name, or that a single server lists
+    as online. With `allow_loss`, the default is 0.
     """
+    allow_loss: bool = False
+    """True to send messages even if Redis is seen to be able to lose them. By default, they wait in the outbox.
+
+    It covers an `allkeys-*` eviction policy, replicas that have not confirmed, a stream's `maxlen`, and a queue that
+    BullMQ 5 has paused.
+    """
+
+    @property
+    def fixed_replicas(self) -> int | None:
+        """The number of replicas that must confirm each batch; None if it is all that could be promoted."""
+        if self.wait_replicas is None and self.allow_loss:
+            return 0
+        return self.wait_replicas

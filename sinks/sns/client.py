@@ -8,11 +8,14 @@ from typing import Any, Final
 from botocore.awsrequest import AWSRequest
 
 from sinks.base import SinkConfig
-from sinks.shared.aws.client import AwsClient
-from sinks.shared.aws.options import AwsOptions
+from sinks.shared.aws.client import AwsClient, Destination
+from sinks.shared.aws.errors import Refused
+from sinks.sns.options import SnsOptions
+from sinks.sns.subscriptions import SubscriptionCheck
 
 DEFAULT_LIMIT: Final = 256 * 1024
 """The size limit in bytes of a topic without the attribute `MaximumMessageSize`, from botocore's service model."""
+NO_SUBSCRIPTION: Final = "the topic would drop the message; confirm a subscription, or give the sink allow_loss = true"
 
 
 def size_limit(attributes: Mapping[str, str]) -> int:
@@ -26,10 +29,19 @@ class SnsClient(AwsClient):
     service = "sns"
     usual_limit = DEFAULT_LIMIT
 
-    def __init__(self, config: SinkConfig[AwsOptions]) -> None:
+    def __init__(self, config: SinkConfig[SnsOptions]) -> None:
         super().__init__(config)
+        self._check = None if config.options.allow_loss else SubscriptionCheck(self)
         if self._sender.meta.config.signature_version == "v4":  # Other versions add their fields to the form.
             self._sender.meta.events.register("request-created.sns.PublishBatch", _keep_encoded_form)
+
+    def destination(self, name: str) -> Destination:
+        destination = super().destination(name)
+        # Nobody has to receive shadow copies.
+        is_for_shadows = name.removesuffix(".fifo").endswith("-shadow")
+        if self._check is not None and not is_for_shadows and self._check.drops(name):
+            raise Refused("NoSubscription", NO_SUBSCRIPTION)
+        return destination
 
     def attributes(self, arn: str) -> dict[str, str]:
         """Return all attributes of a topic. Raises `AwsError`."""

@@ -14,6 +14,7 @@ from sinks.shared.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
 from sinks.shared.aws.options import LARGEST
 from sinks.sns.client import DEFAULT_LIMIT, SnsClient, size_limit
 from sinks.sns.options import SnsOptions
+from sinks.sns.subscriptions import has_archive, has_subscriber
 
 _kind: Final = partial(BuiltInKind.on_page, "sns")
 
@@ -38,8 +39,8 @@ SIZE: Final = _kind(
 NO_SUBSCRIPTION: Final = _kind(
     "sns_no_subscription",
     "problem",
-    "SNS accepts the messages and drops them, and the relay deletes them.",
-    "Subscribe a queue before messages are sent, or pause the sink.",
+    "SNS would drop the messages, so the relay keeps them in the outbox.",
+    "Subscribe a queue. If the messages need no subscriber, give the sink allow_loss = true.",
     when="A topic has no confirmed subscription and no archive.",
     check="Run `aws sns list-subscriptions-by-topic --topic-arn ARN`. A subscription that is still pending does not "
     "count.",
@@ -69,11 +70,7 @@ def examine_topic(client: SnsClient, options: SnsOptions, arn: str, backlog: Bac
                     size_arguments = ("--attribute-name", "MaximumMessageSize", "--attribute-value", str(needed_limit))
                     yield SIZE.found(summary, aws("set-topic-attributes", "--topic-arn", arn, *size_arguments))
         permission_hint = 'the subscriptions of topic "%s" need sns:ListSubscriptionsByTopic (%s)'
-        # An unconfirmed subscription has a word in place of its ARN. A topic with an archive keeps its messages.
-        has_subscriber = any(
-            subscription["SubscriptionArn"].startswith("arn:") for subscription in client.subscriptions(arn)
-        )
-        if not has_subscriber and "MessageRetentionPeriod" not in attributes.get("ArchivePolicy", ""):
+        if not (options.allow_loss or has_subscriber(client.subscriptions(arn)) or has_archive(attributes)):
             command = aws("subscribe", "--topic-arn", arn, "--protocol", "sqs", "--notification-endpoint", "QUEUE_ARN")
             yield NO_SUBSCRIPTION.found(f'topic "{name}" has no confirmed subscription', command)
     except AwsError as error:

@@ -30,6 +30,9 @@ class SnsOptions(AwsOptions):
 
     topic: Template
     """The template of the topic's ARN, which also gives the region. Only the topic's name may have placeholders."""
+    allow_loss: bool = False
+    """True to publish even if the topic has no confirmed subscription and no archive, and so drops the message. By
+    default, the message waits in the outbox."""
 
     @field_validator("topic")
     @classmethod

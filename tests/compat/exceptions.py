@@ -14,6 +14,7 @@ EXCEPTIONS = {
     r"^python: .*Sink\.secrets_interval_s: Public object was removed": "`Sink.secrets_interval_s` | Delete it",
     r"^python: sinks\.(kafka|local|sqs)\.\w+Sink is gone$": "Import from that package's module `sink`",
     r"^python: sinks\.(sidekiq|redis_stream) is gone$": "Import from `sinks.redis.sidekiq` or `sinks.redis.stream`",
+    r"^log_codes: redis_eviction$": "The log event `redis_eviction` is gone",
     r"^python: sinks\.testing_fenced is gone$": "Import from `sinks.testing`",
 }
 """A pattern for the lines of `test_manual_names.py`, and the words of its upgrade step in CHANGELOG.md."""

@@ -191,7 +191,7 @@ def test_while_the_database_refuses_failures_they_stay_in_the_broker_and_success
 
 @brokers("redis", "kafka", core=("redis",))
 def test_messages_that_the_broker_deleted_unread_are_reported(request, shop, outbox, broker):
-    shop = shop(partitions=1, orders={"maxlen": 1} if broker == "redis" else {})
+    shop = shop(partitions=1, orders={"maxlen": 1, "allow_loss": True} if broker == "redis" else {})
     shop.write({"n": 0})
     assert outbox.run_relay("run", "--drain").returncode == 0
     shop.write(*numbered(5, 1))

@@ -26,7 +26,7 @@ class TestSns(SinkContract):
 
     def make(self, *, ordered=False):
         client = self.moto.client(self.proxy.port)
-        return SnsSink(SinkConfig("events", SnsOptions(topic=self.topic), 60.0, ordered, client))
+        return SnsSink(SinkConfig("events", SnsOptions(topic=self.topic, allow_loss=True), 60.0, ordered, client))
 
     def received(self):
         found = []

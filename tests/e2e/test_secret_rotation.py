@@ -77,6 +77,6 @@ def test_sns_signs_with_the_new_key(rotation, tmp_path, receiver):
     receiver.answer = answer
     secret = f"${{file:{tmp_path}/secret}}"
     client = {"endpoint_url": receiver.url, "aws_access_key_id": secret, "aws_secret_access_key": secret}
-    with rotation(type="sns", topic=f"{ACCOUNT}:a", size_limit=1024, client=client):
+    with rotation(type="sns", topic=f"{ACCOUNT}:a", size_limit=1024, allow_loss=True, client=client):
         valid = NEW
     assert published == [OLD, NEW]

@@ -20,9 +20,8 @@ from sinks.base import SinkUnavailable
 from sinks.kafka.client import Deadline, KafkaClient
 from sinks.kafka.session import TransactionSession
 from sinks.redis.cluster import Tags, slot_of
-from sinks.redis.script import SCRIPT
 from sinks.testing import batch, message
-from tests.harness.redis_sinks import payloads
+from tests.harness.redis_sinks import payloads, streams
 from tests.harness.served import Served
 from tests.servers.kafka import KafkaCluster
 
@@ -53,12 +52,14 @@ def test_connection_breaks_between_the_script_and_wait(
         if wait:
             raise ConnectionResetError(104, "reset")
 
-    redis_client.script_load(SCRIPT)
+    with streams(redis_url, wait_replicas=0) as other:
+        other.send(batch([message(1)]))  # This loads the script.
     sink = {"type": "redis-stream", "url": redis_url, "lease": "2s", "send_timeout": "1s"}
     with Served(relay_database_url, {"main": {**sink, "wait_replicas": 1}}) as here:
         ids = [here.write("made", "a", 1)]
         with patch.object(socket.socket, "sendall", up_to_wait):
             here.round()
+    assert payloads(redis_client, "main") == [b"1"]
     with Served(relay_database_url, {"main": sink}) as here:
         here.work(ids)
     assert payloads(redis_client, "main") == [b"1"]

@@ -81,15 +81,6 @@ def test_full_server(outbox: Outbox) -> None:
     assert outbox.count(table="dead") == 0
 
 
-def test_warning_where_the_server_may_forget(outbox: Outbox) -> None:
-    with run_redis(DEFAULT_VERSION, "--maxmemory", "5mb", "--maxmemory-policy", "allkeys-lru") as server:
-        outbox.configure({"main": {"type": "sidekiq", "url": server.url}})
-        with outbox.relay() as relay:
-            outbox.insert()
-            outbox.wait_until_empty()
-            assert "policy=allkeys-lru" in relay.server.log.read_text()
-
-
 def test_slot_that_moves_while_it_is_used(outbox: Outbox) -> None:
     with run_cluster() as cluster:
         names = [cluster.stream(node) for node in (0, 1, 2)]

@@ -104,7 +104,8 @@ class Sns(RestartedBroker):
 
     def configuration(self):
         client = self.moto.client(self.proxy.port)
-        return section(self.name, type="sns", topic=self.topic, order="key", shards=8, in_flight=2, client=client)
+        options = {"topic": self.topic, "allow_loss": True, "in_flight": 2, "client": client}
+        return section(self.name, type="sns", order="key", shards=8, **options)
 
     def held(self):
         return [copy_of(one["message"], one["deduplication_id"]) for one in self.moto.accepted(self.topic)]

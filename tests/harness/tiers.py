@@ -47,6 +47,7 @@ CORE = (
     *_files("integration/redis", "fence sidekiq stream"),
     "integration/formats/test_defaults.py::test_each_broker_gets_what_was_written",
     "e2e/test_job_isolation.py::test_async_jobs_that_overlap_have_their_own_sessions",
+    "integration/redis/test_losses.py::test_jobs_wait_while_redis_may_evict_them",
     # The engine and the schema.
     *_files("integration/claims", "claim_races one_call row_queue safeguards settle"),
     *_files("integration/order", "strict stuck_keys"),

@@ -109,7 +109,7 @@ def http(receiver: Receiver) -> tuple[dict[str, Any], Arrived]:
 @pytest.fixture
 def sns(moto: Moto) -> tuple[dict[str, Any], Arrived]:
     arn = moto.new_topic(fifo=True)
-    keys = {"type": "sns", "topic": arn, "client": moto.client()}
+    keys = {"type": "sns", "topic": arn, "allow_loss": True, "client": moto.client()}
     return keys, lambda: {one["deduplication_id"] for one in moto.accepted(arn)}
 
 

@@ -112,7 +112,7 @@ def sqs(name):
 
 @contextmanager
 def sns(name):
-    options = SnsOptions(topic="arn:aws:sns:eu-central-1:123456789012:orders", size_limit=4096)
+    options = SnsOptions(topic="arn:aws:sns:eu-central-1:123456789012:orders", size_limit=4096, allow_loss=True)
     with closing(SnsSink(SinkConfig("a", options, 3600.0, False, name.client))) as sink:
         yield partial(send, sink)
 

@@ -1,4 +1,5 @@
 -- Adds a batch of jobs. `jobs.py` puts the table `bullmq` before this text, with BullMQ's own scripts as functions.
+-- It runs inside guard.lua.
 --
 -- KEYS[1]  Only on a cluster, where all jobs are for one queue: a key of it, by which Redis routes the call.
 -- ARGV[1]  JSON: for each script that the batch needs, a list of its name and its keys. They are not in KEYS, because
@@ -27,9 +28,27 @@ local watched = setmetatable({
   end,
 }, { __index = redis })
 
+-- Before version 6, BullMQ keeps a paused queue's jobs in the list `paused`. Resuming renames that list to `wait`, and so
+-- deletes the jobs that BullMQ 6's scripts have added there. `queue` is the prefix of the queue's keys.
+local function loses_on_resume(queue)
+  local paused, version = unpack(call('HMGET', queue .. 'meta', 'paused', 'version'))
+  if not paused then return false end
+  -- Only Node's `Queue` records its version, and only since 4.18 and 5.20.
+  local major = tonumber(version and version:match('^bullmq:(%d+)') or 0)
+  return major < 6 or call('EXISTS', queue .. 'paused') == 1
+end
+
+local losing = {}
+local function check_queue(job_key)
+  local queue = job_key:match('^.*:')
+  if losing[queue] == nil then losing[queue] = loses_on_resume(queue) end
+  if losing[queue] then error('PAUSED and a BullMQ before version 6 would delete new jobs when it resumes', 0) end
+end
+
 local function add(at)
   local number = tonumber(ARGV[at])
   existed = redis.call('EXISTS', ARGV[at + 2]) == 1
+  if not (existed or ALLOWS_LOSS) then check_queue(ARGV[at + 2]) end
   -- Also for an id that exists: the script's write makes WAIT cover the job of the earlier call.
   local result = bullmq[names[number]](scripts[number], { ARGV[at + 3], ARGV[at + 4], ARGV[at + 5] }, watched)
   if type(result) == 'number' then

@@ -112,10 +112,8 @@ class ClusterQueues(ClusterServers):
     def _add_to_queue(self, jobs: Mapping[int, EncodedJob], key: str, add: AddJobs) -> SinkUnavailable | None:
         """Add jobs of the queue that has the Redis key `key`. Return the error if the call failed."""
         slot = slot_of(key)
-        wait_replicas = self._config.options.wait_replicas
         try:
-            replicas = self._cluster.replicas(slot) if wait_replicas is None else wait_replicas
-            add(jobs, partial(self._cluster.call, slot), replicas, key)
+            add(jobs, partial(self._cluster.call, slot), self._replicas(slot), key)
         except SinkUnavailable as error:
             self._cluster.drop(slot)
             return error

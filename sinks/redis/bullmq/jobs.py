@@ -8,7 +8,6 @@ This goes beyond BullMQ's documented API, so revisit it with each major version.
 
 from __future__ import annotations
 
-import hashlib
 from functools import lru_cache, partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -42,7 +41,6 @@ SCRIPT: Final = "\n".join(
     ]
 ).encode()
 """BullMQ's scripts, wrapped as Lua functions, followed by `add_jobs.lua`."""
-SHA: Final = hashlib.sha1(SCRIPT, usedforsecurity=False).hexdigest()
 
 
 class EncodedJob(NamedTuple):

@@ -7,11 +7,9 @@ job has been removed. Connections, fail-over and error classification are shared
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
-
-from redis.exceptions import NoScriptError
 
 from sinks.base import (
     ARRIVED,
@@ -30,16 +28,15 @@ from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import BatchOutcomes
 from sinks.receipts import Receipt, Tracked, Tracker, digest
 from sinks.redis.bullmq.cluster import ClusterQueues
-from sinks.redis.bullmq.doctor import examine_version
-from sinks.redis.bullmq.jobs import SCRIPT, SHA, EncodedJob, JobMaker
+from sinks.redis.bullmq.jobs import SCRIPT, EncodedJob, JobMaker
 from sinks.redis.bullmq.options import EXPECTED_QUEUE, BullMqOptions, is_queue_name
 from sinks.redis.bullmq.results import BullMqTracker
 from sinks.redis.connection import Argument, request
 from sinks.redis.doctor import examine_server, examine_writes
 from sinks.redis.errors import BEFORE, outcome_of
 from sinks.redis.fence import memory_used
+from sinks.redis.guard import Call, GuardedScript
 from sinks.redis.plan import check_size
-from sinks.redis.script import check_replicas
 from sinks.redis.sentinels import SentinelFence
 from sinks.redis.server import ServerFence
 from sinks.redis.url import parse
@@ -64,6 +61,7 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         super().__init__(config)
         self._location = parse(config.options.url).overridden_by(config.client)
         self._maker = JobMaker(config)
+        self._script = GuardedScript(SCRIPT, config)
         self._server: ServerFence | ClusterQueues
         if self._location.kind == "cluster":
             self._server = ClusterQueues(self._location, config, self._maker)
@@ -129,14 +127,15 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         batch: Batch,
         outcomes: BatchOutcomes,
         jobs: Mapping[int, EncodedJob],
-        call: Callable[..., list[Any]],
+        call: Call,
         replicas: int,
         *keys: str,
     ) -> None:
         """Add jobs in one call, and set their outcomes. `keys` is empty, or on a cluster has a key of their queue.
         Raises `SinkUnavailable`.
         """
-        statuses = self._run_script(call, [len(keys), *keys, *self._arguments(batch, jobs)], replicas)
+        arguments: list[Argument] = [len(keys), *keys, *self._arguments(batch, jobs)]
+        statuses = self._script.run(call, lambda *command: request(*command, *arguments), replicas, _read_statuses)
         for (position, job), status in zip(jobs.items(), statuses, strict=True):
             if status and status != BEFORE:
                 outcome = outcome_of(status, job.queue)
@@ -160,17 +159,6 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
             script_number = scripts.setdefault(job.script, len(scripts) + 1)
             arguments += (script_number, lane, self._maker.key(job.queue, job.id), *job.arguments)
         return [json_text(list(scripts)), *arguments]
-
-    def _run_script(self, call: Callable[..., list[Any]], arguments: Sequence[Argument], replicas: int) -> list[str]:
-        """Run the script, wait for the replicas, and return each job's status. Raises `SinkUnavailable`."""
-        wait = [request("WAIT", replicas, int(self.config.send_timeout * 500))] if replicas else []
-        try:
-            statuses, *wait_replies = call(request("EVALSHA", SHA, *arguments), *wait)
-        except NoScriptError:
-            statuses, *wait_replies = call(request("EVAL", SCRIPT, *arguments), *wait)
-        if replicas:
-            check_replicas(replicas, wait_replies[0])
-        return [status.decode(errors="replace") for status in statuses]
 
     def check_window(self, wanted: Wanted) -> None:
         by_queue = wanted.depth or (wanted.memory and self._location.kind == "cluster")
@@ -212,11 +200,13 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         servers = self._server.primaries(self.sole_destination and self._maker.key(self.sole_destination, ""))
         writes = [("list", ("LPUSH", self._maker.key(queue, "wait"), "")) for queue in backlog.destinations]
         for connection in servers:
-            yield from examine_server(connection, backlog, 1 / len(servers))
+            yield from examine_server(connection, backlog, 1 / len(servers), self.config.options)
             yield from examine_writes(connection, writes)
-        for queue in backlog.destinations:
-            yield from examine_version(queue, partial(self._read, queue))
 
     def _read(self, queue: str, command: str, name: str, *arguments: Argument) -> Any:
         key = self._maker.key(queue, name)
         return self._server.read(key, request(command, key, *arguments))
+
+
+def _read_statuses(reply: list[bytes]) -> list[str]:
+    return [status.decode(errors="replace") for status in reply]

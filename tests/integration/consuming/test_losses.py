@@ -21,7 +21,8 @@ class Losses(Observer, list):
 
 
 def stream_shop(outbox, redis_url, **billing):
-    return Shop(outbox, Broker("redis", {"type": "redis-stream", "url": redis_url, "maxlen": 200}, None), **billing)
+    sink = {"type": "redis-stream", "url": redis_url, "maxlen": 200, "allow_loss": True}
+    return Shop(outbox, Broker("redis", sink, None), **billing)
 
 
 def source_of(shop, losses, name="billing"):

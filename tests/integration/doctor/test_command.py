@@ -114,7 +114,7 @@ def test_clock_skew_by_the_real_command(system: System, offset: str, side: str) 
 
 
 def test_without_a_database_the_brokers_are_still_checked(system: System) -> None:
-    with run_redis("redis:6.2", "--maxmemory-policy", "allkeys-lru") as redis:
+    with run_redis("redis:6.2", "--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru") as redis:
         system.configure(type="redis-stream", url=redis.url)
         report = system.doctor(url=f"postgresql://relay:hunter2@127.0.0.1:{free_port()}/app")
     assert report.problems == {"database_unreachable", "redis_eviction"}

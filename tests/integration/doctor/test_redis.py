@@ -37,7 +37,12 @@ def cures(system: System, server: RedisServer, code: str, containing: str = "", 
 def test_eviction_and_persistence(system: System, server: RedisServer) -> None:
     assert [one for one in system.doctor().everything if one["sink"]] == []
     tell(server, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
-    cures(system, server, "redis_eviction", "delivered messages may be dropped")
+    assert system.doctor().problems == set(), "without a limit, Redis evicts nothing"
+    tell(server, "CONFIG", "SET", "maxmemory", "1gb")
+    system.configure(type="sidekiq", url=server.url, allow_loss=True)
+    assert system.doctor().problems == set()
+    system.configure(type="sidekiq", url=server.url)
+    cures(system, server, "redis_eviction", "allkeys-lru")
     tell(server, "CONFIG", "SET", "appendonly", "no")
     cures(system, server, "redis_persistence")
 
@@ -91,8 +96,9 @@ def test_server_that_is_down(system: System) -> None:
 def test_every_primary_of_a_cluster(system: System) -> None:
     with run_redis_cluster(nodes=2) as nodes:
         system.configure(type="redis-stream", url=nodes[0].cluster_url, stream="{kind}")
-        tell(nodes[1], "CONFIG", "SET", "maxmemory-policy", "volatile-lru")
-        cures(system, nodes[1], "redis_eviction", "marks of unsettled batches")
+        tell(nodes[1], "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+        tell(nodes[1], "CONFIG", "SET", "maxmemory", "1gb")
+        cures(system, nodes[1], "redis_eviction")
 
 
 def test_kinds_that_are_no_ruby_class(system, server):

@@ -217,6 +217,23 @@ def test_messages_wait_without_attempts_until_their_stream_exists(nats, stream, 
     assert (numbers(nats.read(late)), numbers(nats.read(stream))) == ([1], [2])
 
 
+@every_nats
+def test_messages_wait_while_an_interest_stream_has_no_consumer_for_them(nats, sink):
+    name = nats.new_stream(retention="interest")
+    one, (a, b) = sink(subject=f"{name}.{{kind}}"), [message(1, kind="a"), message(2, kind="b")]
+    assert [outcome.destination for outcome in one.send(batch([a, b]))] == [f"{name}.a", f"{name}.b"]
+    config = {"durable_name": "c", "ack_policy": "explicit", "filter_subject": f"{name}.a"}
+    nats.api(f"CONSUMER.DURABLE.CREATE.{name}.c", stream_name=name, config=config)
+    wait_until(lambda: [type(got) for got in one.send(batch([a, b]))] == [type(DELIVERED), Defer], timeout=60)
+    state = nats.api(f"STREAM.INFO.{name}")["state"]
+    assert (state["messages"], state["last_seq"]) == (1, 1)
+    nats.api(f"CONSUMER.DELETE.{name}.c")
+    wait_until(lambda: one.send(batch([a])) != [DELIVERED], timeout=60, interval=0.05)
+    careless = sink(subject=f"{name}.{{kind}}", allow_loss=True)
+    assert (careless.send(batch([b])), codes(careless)) == ([DELIVERED], [])
+    assert sink(subject=f"{name}.open.a", url=nats.url("narrow")).send(batch([message(3)])) == [DELIVERED]
+
+
 @pytest.mark.long
 def test_a_stream_that_never_acknowledges_is_an_unavailable_destination(nats, sink, stream):
     nats.change(stream, no_ack=True)

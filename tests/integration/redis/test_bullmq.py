@@ -13,7 +13,6 @@ from sinks.testing import message
 from sinks.testing.messages import CLAIMED_US
 from sinks.window import Wanted
 from tests.harness.bullmq_sinks import COMMANDS, opened, send
-from tests.harness.facts import Facts
 from tests.harness.redis_sinks import bullmq_jobs
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.bullmq_worker import run_worker
@@ -150,6 +149,7 @@ def test_a_window_counts_every_job_that_a_worker_would_take(redis_url, redis_cli
         await queue.pause()
 
     with_queue(redis_url, prepare)
+    redis_client.hset("bull:default:meta", "version", "bullmq:6.9.0")  # As Node's client does.
     headers = [{}, {"bullmq": {"priority": 1}}, {"queue": "other"}, {"relay.shadow": "apart"}]
     with opened(redis_url) as sink:
         send(sink, *(message(1, headers=one) for one in headers))
@@ -160,20 +160,38 @@ def test_a_window_counts_every_job_that_a_worker_would_take(redis_url, redis_cli
     assert len(bullmq_jobs(redis_client, "default-shadow")) == 1
 
 
-def test_the_doctor_checks_the_server_and_bullmq_s_version(redis_url, redis_client):
-    for queue, version in (("old", "bullmq:5.58.0"), ("new", "bullmq:6.9.0")):
-        redis_client.hset(f"bull:{queue}:meta", "version", version)
-    # What versions before 4.18 and 5.20 leave: no version, and the jobs of a paused queue in a list of their own.
-    for queue in ("older", "paused"):
-        redis_client.hset(f"bull:{queue}:meta", "opts.maxLenEvents", 10000)
-    redis_client.lpush("bull:paused:paused", "1")
+def test_the_doctor_checks_the_server(redis_url):
     with opened(redis_url) as sink:
-        _, *findings = sink.examine(Backlog(destinations=("old", "new", "none", "older", "paused")), 20)
-    assert [(finding.kind.code, finding.what) for finding in findings] == [
-        ("bullmq_version", Facts('"old"')),
-        ("not_checked", Facts('"older"')),
-        ("bullmq_version", Facts('"paused"')),
-    ]
+        findings = list(sink.examine(Backlog(destinations=("default",)), 20))
+    assert [finding.kind.code for finding in findings] == ["redis_persistence"]
+
+
+@pytest.mark.parametrize("version", [{"version": "bullmq:5.58.0"}, {}], ids=["5.58", "unrecorded"])
+def test_jobs_wait_while_bullmq_5_has_paused_their_queue(redis_url, redis_client, version):
+    """The commands are those by which BullMQ 5 pauses and resumes."""
+    first, second, other = message(1), message(2), message(3, headers={"queue": "other"})
+    with opened(redis_url) as sink, opened(redis_url, allow_loss=True) as careless:
+        send(sink, first)
+        redis_client.rename("bull:default:wait", "bull:default:paused")
+        redis_client.hset("bull:default:meta", mapping={"paused": 1, **version})
+        repeated, waiting, elsewhere = send(sink, first, second, other)
+        assert (repeated.before, waiting.destination, elsewhere) == (True, "default", DELIVERED)
+        assert send(careless, message(4)) == [DELIVERED]
+        redis_client.rename("bull:default:paused", "bull:default:wait")
+        redis_client.hdel("bull:default:meta", "paused")
+        assert send(sink, second) == [DELIVERED]
+    assert [job_id for job_id, _ in bullmq_jobs(redis_client)] == [str(first.message_id), str(second.message_id)]
+
+
+@pytest.mark.parametrize(("major", "has_list", "takes"), [(6, False, True), (6, True, False), (5, False, False)])
+def test_a_paused_queue_takes_jobs_only_if_it_shows_no_trace_of_bullmq_5(
+    redis_url, redis_client, major, has_list, takes
+):
+    redis_client.hset("bull:default:meta", mapping={"paused": 1, "version": f"bullmq:{major}.9.0"})
+    if has_list:
+        redis_client.lpush("bull:default:paused", "1")
+    with opened(redis_url) as sink:
+        assert (send(sink, message(1)) == [DELIVERED]) == takes
 
 
 @pytest.mark.parametrize("options", [{}, {"priority": 1}, {"lifo": True}])

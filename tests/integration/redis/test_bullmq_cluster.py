@@ -109,7 +109,7 @@ def test_a_window_and_the_doctor_ask_each_queue_s_node(cluster):
         load = sink.load(Wanted(depth=10, memory=True, queues=names))
         codes = [finding.kind.code for finding in sink.examine(Backlog(destinations=names), 20)]
     assert (load.depth, 0 < load.memory < 1) == (2, True)
-    assert (codes.count("redis_persistence"), codes.count("not_checked")) == (3, 2)
+    assert codes == ["redis_persistence"] * 3
 
 
 @pytest.mark.long

@@ -122,7 +122,7 @@ def test_call_names_all_keys_that_it_touches(cluster: Cluster) -> None:
             commands.append(next(iter(monitor.listen()))["command"].split())
     calls = [at for at, command in enumerate(commands) if command[0] == "EVALSHA"]
     named = commands[calls[-1]][3 : 3 + int(commands[calls[-1]][2])]
-    touched = {command[1] for command in commands[calls[-1] + 1 :]}
+    touched = {command[1] for command in commands[calls[-1] + 1 :] if command[0] != "INFO"}
     assert touched == set(named)
 
 

@@ -1,8 +1,7 @@
-"""The connection: what is known after a failure, options of the client, warnings at the start."""
+"""The connection: what is known after a failure, options of the client, and logins."""
 
 from __future__ import annotations
 
-import logging
 import socket
 import threading
 from pathlib import Path
@@ -13,7 +12,6 @@ import redis
 
 from sinks.base import DELIVERED, SinkConfig, SinkUnavailable
 from sinks.redis import server as redis_server
-from sinks.redis.server import warn_of_eviction
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.testing import batch, message
 from tests.harness.redis_sinks import jobs, names, payloads, sidekiq, streams
@@ -89,42 +87,6 @@ def test_unknown_client_option_is_named_and_the_password_is_not() -> None:
     with pytest.raises(ValueError, match="no_such_option") as caught:
         RedisStreamSink(SinkConfig("orders", options, client={"no_such_option": 1}))
     assert "hidden" not in str(caught.value)
-
-
-@pytest.mark.parametrize(
-    ("policy", "level", "text"),
-    [
-        ("allkeys-lru", logging.WARNING, "delivered messages may be dropped"),
-        ("volatile-ttl", logging.WARNING, "marks"),
-        ("noeviction", None, ""),
-    ],
-)
-def test_warning_where_the_server_may_evict(
-    caplog: pytest.LogCaptureFixture, policy: str, level: int | None, text: str
-) -> None:
-    warn_of_eviction.cache_clear()
-    with run_redis("redis:6.2", "--maxmemory", "100mb", "--maxmemory-policy", policy) as server:
-        with caplog.at_level(logging.INFO, "sinks.redis"):
-            for _ in range(2):
-                with streams(server.url):
-                    pass
-    assert [(record.levelno, policy in record.getMessage()) for record in caplog.records] == (
-        [] if level is None else [(level, True)]
-    )
-    assert text in caplog.text
-
-
-def test_hidden_eviction_policy_is_unknown(
-    redis_url: str, redis_client: redis.Redis, caplog: pytest.LogCaptureFixture
-) -> None:
-    warn_of_eviction.cache_clear()
-    redis_client.acl_setuser("managed", enabled=True, nopass=True, keys=["*"], commands=["+@all", "-info", "-config"])
-    url = redis_url.replace("redis://", "redis://managed:any@")
-    with caplog.at_level(logging.INFO, "sinks.redis"), streams(url) as sink:
-        assert list(sink.send(batch([message(1)]))) == [DELIVERED]
-    assert [record.levelno for record in caplog.records] == [logging.INFO]
-    assert "policy=unknown" in caplog.text
-    redis_client.acl_deluser("managed")
 
 
 def test_unix_socket(tmp_path: Path) -> None:

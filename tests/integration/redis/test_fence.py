@@ -296,7 +296,7 @@ def test_sink_that_is_asked_or_closed_keeps_no_connection(redis_url: str, redis_
 def test_answer_that_is_not_the_script_s_is_no_answer(redis_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with streams(redis_url) as sink:
         assert isinstance(sink.fence, ServerFence)
-        monkeypatch.setattr(sink.fence.connection, "call", lambda *requests: [b"OK"])
+        monkeypatch.setattr(sink.fence.connection, "call", lambda *requests, **_: [b"OK"])
         with pytest.raises(SinkUnavailable) as caught:
             sink.send(batch([message(1)]))
     assert caught.value.unknown

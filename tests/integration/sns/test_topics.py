@@ -18,8 +18,10 @@ from sinks.doctor import Backlog
 from sinks.receipts import Receipts
 from sinks.sns.options import SnsOptions
 from sinks.sns.sink import SnsSink
+from sinks.sns.subscriptions import INTERVALS_S, Verdict
 from sinks.testing import batch, message
 from tests.harness.sns_responses import ACCEPTED, ACCOUNT, OK, refusal
+from tests.servers.base import wait_until
 from tests.servers.moto import KEYS
 from tests.servers.webhooks import Raw
 
@@ -86,7 +88,8 @@ def test_the_doctor_advises_a_higher_limit_only_where_sns_allows_it(moto):
 
 
 def test_a_missing_topic_waits_alone_and_a_bad_message_dies_alone(moto):
-    name = moto.new_topic().rpartition(":")[2]
+    moto.subscribe(topic := moto.new_topic())
+    name = topic.rpartition(":")[2]
     messages = [message(1, kind=kind) for kind in (name, "missing", "a:b")]
     messages.append(message(2, kind=name, payload=b'"%b"' % (b"x" * 256 * 1024)))
     with opened(moto.client(), ACCOUNT + ":{kind}") as sink:
@@ -94,6 +97,74 @@ def test_a_missing_topic_waits_alone_and_a_bad_message_dies_alone(moto):
     assert [type(outcome) for outcome in outcomes] == [type(DELIVERED), Defer, Reject, Reject]
     assert (outcomes[1].destination, outcomes[1].reason[:13]) == (f"{ACCOUNT}:missing", "topic missing")
     assert outcomes[3].reason.endswith("limit 262144")
+
+
+def test_messages_wait_while_their_topic_has_no_subscription(moto, monkeypatch):
+    monkeypatch.setitem(INTERVALS_S, Verdict.KEEPS, 0.0)
+    topic = moto.new_topic()
+    with opened(moto.client(), topic) as sink:
+        (outcome,) = sink.send(batch([message(1)]))
+        assert (type(outcome), outcome.destination, moto.accepted(topic)) == (Defer, topic, [])
+        queue = moto.subscribe(topic)
+        wait_until(lambda: list(sink.send(batch([message(1)]))) == [DELIVERED], interval=0.1)
+        assert len(moto.take(queue)) == 1
+        (subscription,) = moto.sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]
+        moto.sns.unsubscribe(SubscriptionArn=subscription["SubscriptionArn"])
+        assert list(sink.send(batch([message(2)]))) == [outcome]
+        moto.sns.create_topic(Name=f"{topic.rpartition(':')[2]}-shadow")
+        assert list(sink.send(batch([message(3, headers={"relay.shadow": "apart"})]))) == [DELIVERED]
+    with opened(moto.client(), topic, allow_loss=True) as sink:
+        assert list(sink.send(batch([message(2)]))) == [DELIVERED]
+        assert list(sink.examine(Backlog(destinations=(topic,)), 30)) == []
+
+
+def topic_answers(subscriptions, attributes):
+    """Answer with these subscriptions' ARNs and these attributes. None denies the call."""
+
+    def answer(request):
+        if b"Action=PublishBatch" in request.body:
+            return ACCEPTED
+        if b"Action=ListSubscriptionsByTopic" in request.body and subscriptions is not None:
+            members = "".join(f"<member><SubscriptionArn>{arn}</SubscriptionArn></member>" for arn in subscriptions)
+            call, content = "ListSubscriptionsByTopic", f"<Subscriptions>{members}</Subscriptions>"
+        elif b"Action=GetTopicAttributes" in request.body and attributes is not None:
+            entries = "".join(
+                f"<entry><key>{key}</key><value>{text}</value></entry>" for key, text in attributes.items()
+            )
+            call, content = "GetTopicAttributes", f"<Attributes>{entries}</Attributes>"
+        else:
+            return refusal(403, "AuthorizationError", "no")
+        return Raw([OK, f"<R><{call}Result>{content}</{call}Result></R>".encode()])
+
+    return answer
+
+
+@pytest.mark.parametrize(
+    ("name", "subscriptions", "attributes", "is_sent"),
+    [
+        ("a", ["PendingConfirmation"], {}, False),
+        ("a", [], None, False),
+        ("a", None, {"SubscriptionsConfirmed": 0}, False),
+        ("a", None, {"SubscriptionsConfirmed": 1}, True),
+        ("a.fifo", [], {"ArchivePolicy": '{"MessageRetentionPeriod": 7}'}, True),
+        ("a.fifo", [], None, True),
+    ],
+)
+def test_only_a_topic_that_is_seen_to_drop_messages_gets_none(receiver, name, subscriptions, attributes, is_sent):
+    receiver.answer = topic_answers(subscriptions, attributes)
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:{name}") as sink:
+        assert (list(sink.send(batch([message(1)]))) == [DELIVERED]) == is_sent
+
+
+def test_a_throttled_look_at_the_subscriptions_stops_nothing(receiver, monkeypatch):
+    monkeypatch.setitem(INTERVALS_S, Verdict.KEEPS, 0.0)
+    receiver.answer = topic_answers([f"{ACCOUNT}:a:1"], {})
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a") as sink:
+        assert list(sink.send(batch([message(1)]))) == [DELIVERED]
+        receiver.answer = lambda request: (
+            ACCEPTED if b"Action=PublishBatch" in request.body else refusal(400, "Throttling", "Rate exceeded")
+        )
+        assert list(sink.send(batch([message(2)]))) == [DELIVERED]
 
 
 def test_the_doctor(moto):
@@ -114,7 +185,7 @@ def test_only_an_error_about_the_content_counts_an_attempt_or_kills(receiver):
     errors = [(one.metadata["error"]["httpStatusCode"], one.error_code, "no") for one in model.error_shapes]
     errors += [(400, "InvalidParameter", "Invalid parameter: TopicArn"), (400, "Throttling", "Rate exceeded")]
     conclusive = {}
-    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a", size_limit=1024) as sink:
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a", size_limit=1024, allow_loss=True) as sink:
         for error in errors:
             receiver.answer = lambda request, error=error: refusal(*error)
             try:
@@ -136,7 +207,7 @@ def test_a_request_has_the_form_that_botocore_sends(receiver, signature):
     receiver.answer = lambda request: ACCEPTED
     client, topic = {**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a"
     one = message(1, payload='"Zoë \U0001f600 & + = %20 ~"'.encode(), headers={"é": 1, "a.b": "c/d"})
-    with opened(client | {"config": {"signature_version": signature}}, topic, size_limit=1024) as sink:
+    with opened(client | {"config": {"signature_version": signature}}, topic, size_limit=1024, allow_loss=True) as sink:
         assert list(sink.send(batch([one]))) == [DELIVERED]
     (request,) = receiver.requests
     form = dict(parse_qsl(request.body.decode(), strict_parsing=True))
@@ -149,7 +220,7 @@ def test_a_form_is_encoded_once_and_signed_as_it_is_sent(receiver, monkeypatch):
     encoded = []
     monkeypatch.setattr(awsrequest, "urlencode", lambda form, **how: encoded.append(form) or urlencode(form, **how))
     receiver.answer = lambda request: ACCEPTED
-    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a", size_limit=1024) as sink:
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a", size_limit=1024, allow_loss=True) as sink:
         assert list(sink.send(batch([message(1, payload='"Zoë & +"'.encode())]))) == [DELIVERED]
     assert len(encoded) == 1
     (request,) = receiver.requests

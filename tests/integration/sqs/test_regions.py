@@ -106,7 +106,7 @@ def test_a_topic_gets_its_messages_in_its_own_region_or_the_sink_is_refused(moto
     near = moto.new_topic()
     with closing(boto3.Session().client("sns", region_name=OTHER, **moto.client())) as other:
         far = other.create_topic(Name=near.rpartition(":")[2])["TopicArn"]
-    with closing(SnsSink(SinkConfig("events", SnsOptions(topic=far), client=moto.client()))) as sink:
+    with closing(SnsSink(SinkConfig("events", SnsOptions(topic=far, allow_loss=True), client=moto.client()))) as sink:
         assert list(sink.send(batch([message(1)]))) == [DELIVERED]
     assert [len(moto.accepted(topic)) for topic in (near, far)] == [0, 1]
     with pytest.raises(BadClient):

@@ -1,0 +1,132 @@
+"""Holds back the messages that a stream with interest retention would acknowledge and delete, for lack of a consumer.
+
+The check comes before publishing, because the stream remembers the id of a message that it has deleted, and would take
+a second copy for a duplicate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from sinks.base import Defer, SinkConfig
+from sinks.nats.connection import NatsConnection, Refused
+from sinks.nats.options import NatsOptions
+from sinks.nats.publications import Publication
+from sinks.nats.streams import consumers_of, filters_of, stream_info, streams_of
+from sinks.nats.subjects import any_of
+from sinks.shared.pipelined.connection import Transfer
+from sinks.shared.pipelined.options import Address
+
+SHORTEST_INTERVAL_S: Final = 1.0
+LONGEST_INTERVAL_S: Final = 30.0
+TIME_SHARE: Final = 0.02
+"""The share of a sender's time that reading the streams may take, within those two intervals."""
+DENIAL_INTERVAL_S: Final = 300.0
+"""Seconds until a denied request is repeated. The server logs each one."""
+
+
+class InterestStream(NamedTuple):
+    """A stream with interest retention."""
+
+    name: str
+    stored: re.Pattern[str]
+    """Matches the stream's subjects."""
+    wanted: re.Pattern[str]
+    """Matches the subjects that have a consumer, or may have one."""
+
+    def drops(self, subject: str) -> bool:
+        return bool(self.stored.fullmatch(subject)) and not self.wanted.fullmatch(subject)
+
+
+class InterestCheckingConnection(NatsConnection):
+    """A connection that reads the streams of the wildcard subject `pattern` now and then, as far as its user may."""
+
+    def __init__(self, config: SinkConfig[NatsOptions], address: Address, pattern: str) -> None:
+        super().__init__(config, address)
+        self._pattern = pattern
+        self._streams: dict[str, InterestStream] = {}
+        self._read_again_at = 0.0
+        self._may_list_consumers_at = 0.0
+
+    async def publish(self, wave: Sequence[Publication], transfer: Transfer) -> None:
+        if time.monotonic() >= self._read_again_at:
+            await self._refresh()
+            if not transfer.may_publish():
+                return
+        for stream in self._streams.values():
+            wave = _without_dropped(wave, stream, transfer)
+        await super().publish(wave, transfer)
+
+    async def _refresh(self) -> None:
+        """Read the streams again. What gets no answer stays as it was known."""
+        started_at = time.monotonic()
+        is_denied = False
+        try:
+            async with asyncio.timeout(self._config.send_timeout / 5):
+                names = await streams_of(self, self._pattern)
+                self._streams = {name: stream for name, stream in self._streams.items() if name in names}
+                are_allowed = await asyncio.gather(*map(self._read_stream, names))
+                is_denied = bool(names) and not any(are_allowed)
+        except TimeoutError:
+            pass
+        except Refused as error:
+            is_denied = error.denied
+        now = time.monotonic()
+        interval_s = min(max((now - started_at) / TIME_SHARE, SHORTEST_INTERVAL_S), LONGEST_INTERVAL_S)
+        if is_denied:
+            self._streams = {}
+            interval_s = DENIAL_INTERVAL_S
+        self._read_again_at = now + interval_s
+
+    async def _read_stream(self, name: str) -> bool:
+        """Update what is known of one stream. Return False if the user may not read it."""
+        try:
+            info = await stream_info(self, name)
+        except Refused as error:
+            if error.denied:
+                self._streams.pop(name, None)
+            return not error.denied
+        config = info["config"]
+        if config["retention"] == "interest":
+            wanted = any_of(await self._wanted_subjects(info))
+            self._streams[name] = InterestStream(name, any_of(config.get("subjects") or ()), wanted)
+        else:
+            self._streams.pop(name, None)
+        return True
+
+    async def _wanted_subjects(self, info: Mapping[str, Any]) -> list[str]:
+        """Return the filters of a stream's consumers; `>` if there are consumers whose filters are unknown."""
+        consumer_count = info["state"]["consumer_count"]
+        if not consumer_count:
+            return []
+        # After a transform, the filters apply to other subjects than those that the sink publishes to.
+        if info["config"].get("subject_transform") or time.monotonic() < self._may_list_consumers_at:
+            return [">"]
+        try:
+            consumers = await consumers_of(self, info["config"]["name"])
+        except Refused as error:
+            if error.denied:
+                self._may_list_consumers_at = time.monotonic() + DENIAL_INTERVAL_S
+            return [">"]
+        if len(consumers) < consumer_count:  # A cluster leaves out the consumers that have no leader.
+            return [">"]
+        return [subject or ">" for consumer in consumers for subject in filters_of(consumer)]
+
+
+def _without_dropped(wave: Sequence[Publication], stream: InterestStream, transfer: Transfer) -> Sequence[Publication]:
+    """Defer the messages that `stream` would drop, and return the others."""
+    dropped_subjects = set(filter(stream.drops, {message.destination for message in wave}))
+    if not dropped_subjects:
+        return wave
+    reason = (
+        f'stream "{stream.name}" has interest retention and no consumer for this subject, so it would drop the '
+        "message; create a consumer, or give the sink allow_loss = true"
+    )
+    for message in wave:
+        if message.destination in dropped_subjects:
+            transfer.answered(message, Defer(reason, message.destination))
+    return [message for message in wave if message.destination not in dropped_subjects]
