@@ -22,8 +22,8 @@ class ActionRequired(RelayError):
 class UsageError(RelayError):
     """Wrong usage or configuration: nothing was changed.
 
-    A write raises this error if the connection is not supported, if an `await` is missing, or if a session writes on
-    several connections.
+    A write raises this error if the connection is not supported, if an `await` is missing, if a session writes on
+    several connections, or if a task cannot join its caller's transaction.
     """
 
     exit_code = 2

@@ -16,7 +16,7 @@ from celery.utils.serialization import strtobool
 from kombu.serialization import registry
 
 from relay.basics.private_api import private_api
-from relay.celery import backends, control, locks, plain_apps, transactions
+from relay.celery import backends, control, locks, plain_apps, tracking, transactions
 from relay.celery.addresses import BROKERS
 from relay.celery.databases import database_for, database_of, uses_django
 from relay.celery.failures import Unreachable, summary_of
@@ -58,6 +58,7 @@ class Celery(celery.Celery):
             _ = self._tasks
         if uses_django() or "django" in sys.modules:
             track_connections()
+        tracking.start()
 
     @cached_property
     def outbox_bypasses(self) -> Counter[str]:
@@ -287,8 +288,15 @@ def _mark_as_worker(sender: Any, **_: Any) -> None:
         sender.app._is_worker = True
 
 
+def _forget_transactions(task: Any, **_: Any) -> None:
+    """Keep a task from joining a transaction that the worker's previous task has left open."""
+    if not task.request.is_eager:
+        tracking.forget()
+
+
 celery.group.apply_async = in_one_write(celery.group.apply_async)  # Celery has no hook around a group.
 signals.task_prerun.connect(backends.watch_chords)
+signals.task_prerun.connect(_forget_transactions)
 signals.worker_init.connect(_mark_as_worker)
 signals.beat_init.connect(_mark_as_worker)
 plain_apps.watch()

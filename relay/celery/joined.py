@@ -92,7 +92,7 @@ class Tasks:
             ended_tasks.append(self._joined.pop())
         ended_tasks.reverse()
         if outcome == "dropped":
-            _log_drop([task.name for task in ended_tasks if task.name], ROLLED_BACK, in_test=self._in_test)
+            log_drop([task.name for task in ended_tasks if task.name], ROLLED_BACK, in_test=self._in_test)
         for task in ended_tasks:
             if task.on_end:
                 task.on_end(outcome)
@@ -266,9 +266,14 @@ def has_failed(driver: Any) -> bool:
     return getattr(getattr(driver, "info", None), "transaction_status", None) == _FAILED
 
 
+def is_at_work(driver: Any) -> bool:
+    """Return whether a driver's connection is in a transaction on the server, and can take a statement."""
+    return getattr(getattr(driver, "info", None), "transaction_status", None) == _IN_TRANSACTION
+
+
 def has_written(driver: Any, *, if_unknown: bool, locks_count: bool = True) -> bool:
     """Ask the server whether the open transaction of a synchronous driver's connection has changed or locked a row."""
-    if getattr(getattr(driver, "info", None), "transaction_status", None) != _IN_TRANSACTION:
+    if not is_at_work(driver):
         return False
     # If the connection is lost, the application learns that from its own next statement.
     with suppress(Exception), driver.cursor() as cursor:
@@ -278,11 +283,11 @@ def has_written(driver: Any, *, if_unknown: bool, locks_count: bool = True) -> b
 
 
 def drop(sends: Sequence[Send], reason: str) -> None:
-    _log_drop(names_in(sends), reason)
+    log_drop(names_in(sends), reason)
     report_outcome(sends, "dropped")
 
 
-def _log_drop(names: list[str], reason: str, *, in_test: bool = False) -> None:
+def log_drop(names: list[str], reason: str, *, in_test: bool = False) -> None:
     text = "task %s is dropped, because %s. To send it anyway, give it outbox=False"
     if names and in_test:  # Each of Django's tests ends with a rollback.
         log.info(text, summarize_names(names), reason, extra={"code": "tasks_dropped"})

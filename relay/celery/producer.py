@@ -15,7 +15,7 @@ from relay.celery import transactions
 from relay.celery.background import background_of
 from relay.celery.rows import bypass_reason, rows_of
 from relay.celery.sends import Outcome, Send, report_outcome
-from relay.errors import InvalidMessage
+from relay.errors import InvalidMessage, UsageError
 
 _group: Final[ContextVar[list[tuple[Send, bool]] | None]] = ContextVar("outbox_group", default=None)
 """The tasks of the group that is being sent, each with its `standalone` flag."""
@@ -93,7 +93,11 @@ class OutboxProducer:
         if group_sends is not None:
             group_sends.append((send, self.standalone))
         else:
-            transactions.write(app, [send], standalone=self.standalone)
+            try:
+                transactions.write(app, [send], standalone=self.standalone)
+            except UsageError:
+                report_outcome([send], "dropped")
+                raise
         self._written = True
 
     def revive(self, connection: object) -> None:

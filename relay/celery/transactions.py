@@ -11,7 +11,7 @@ from functools import cache, partial
 from inspect import iscoroutinefunction
 from typing import Any, Final
 
-from relay.celery import waiting
+from relay.celery import tracking, unbound, waiting
 from relay.celery.bypasses import log
 from relay.celery.databases import database_of, is_alias, uses_django
 from relay.celery.joined import DjangoTasks, PsycopgTasks, Tasks, is_in_transaction, watch_for_end
@@ -20,6 +20,7 @@ from relay.celery.sends import Send, send_standalone, timeout_of
 from relay.errors import UsageError
 from relay.write.connections import resolve
 from relay.write.django_threads import orm_thread
+from relay.write.django_transactions import refuse_other_transaction
 
 _ATTRIBUTE: Final = "_outbox_tasks"
 _CLASSES: Final[dict[tuple[str, str], type[Tasks]]] = {
@@ -106,6 +107,8 @@ async def asend(signature: Any, **options: Any) -> Any:
     with_django = uses_django() if tasks is None else isinstance(tasks, DjangoTasks)
     if tasks and not with_django and tasks.is_open():
         return send()
+    if tasks is None and unbound.open_transactions():  # Another thread would not find them.
+        return send()
     # Keep only a Django binding, because a scoped session would resolve to a different session in another thread.
     binding_token = _binding.set(_binding.get() if with_django else None)
     caller = sys._getframe(1)
@@ -144,10 +147,13 @@ def write(app: Any, sends: Sequence[Send], *, standalone: bool) -> None:
 
     Raises:
         Unreachable: see `send_standalone`.
+        UsageError: the caller has a transaction that the tasks cannot join.
     """
     if standalone:
         send_standalone(sends)
-    elif tasks := in_transaction(app):
+        return
+    _refuse_other_django_transaction(app)
+    if tasks := _tasks_to_join(app):
         if outbox_sends := [send for send in sends if not send.bypass_reason]:
             tasks.add(outbox_sends)
         if broker_sends := [send for send in sends if send.bypass_reason]:
@@ -157,12 +163,35 @@ def write(app: Any, sends: Sequence[Send], *, standalone: bool) -> None:
 
 
 def in_transaction(app: Any) -> Tasks | None:
-    """Return the tasks of this thread's transaction that a task would join now; None if there is none."""
-    conn = current(app)
-    if not is_alias(conn) and conn is app.conf.get("outbox_database"):
+    """Return the tasks of the caller's transaction that a task would join now; None if it would join none."""
+    try:
+        return _tasks_to_join(app)
+    except UsageError:
         return None
-    tasks = tasks_of(conn)
-    return tasks if tasks.is_open() else None
+
+
+def _tasks_to_join(app: Any) -> Tasks | None:
+    """As `in_transaction`, but raise `UsageError` if a task would escape a transaction of SQLAlchemy."""
+    conn = current(app)
+    if is_alias(conn) or conn is not app.conf.get("outbox_database"):
+        tasks = tasks_of(conn)
+        if tasks.is_open():
+            return tasks
+    if bound() is not None:
+        return None
+    chosen_conn = unbound.choose(conn)
+    return None if chosen_conn is None else tasks_of(chosen_conn)
+
+
+def _refuse_other_django_transaction(app: Any) -> None:
+    if not uses_django() or "django.db" not in sys.modules:
+        return
+    remedy = "send it in `with relay.celery.bind({}):`"
+    conn = current(app)
+    if is_alias(conn):
+        refuse_other_transaction(conn, remedy)
+    elif bound() is None and in_transaction(app) is None:
+        refuse_other_transaction(None, remedy)
 
 
 def tasks_of(conn: Any) -> Tasks:
@@ -206,6 +235,7 @@ def _observe_commits() -> None:
     from sqlalchemy import event
     from sqlalchemy.engine import Engine
 
+    tracking.start()
     event.listen(Engine, "commit", _note_commit)
 
 

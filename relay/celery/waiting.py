@@ -10,23 +10,15 @@ task.delay(order.id)`. Such a task joins no later transaction, unless the applic
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
-from functools import partial
 from itertools import groupby
-from typing import Any, Final
+from typing import Any
 
-from relay.basics.private_api import private_api
-from relay.celery.joined import ROLLED_BACK, WILL_ROLL_BACK, Tasks, drop, has_failed, has_written, try_insert
+from relay.celery.joined import ROLLED_BACK, WILL_ROLL_BACK, Tasks, drop, has_failed, has_written, log_drop, try_insert
 from relay.celery.rows import insert
-from relay.celery.sends import Send, report_outcome, rows_in, send_standalone
-from relay.write.sessions import _connections, write_connection
-
-CHANGE: Final = re.compile(
-    r"(?:\s|--[^\n]*+|/\*.*?\*/)*+(?:with\b.*?[()]\s*+)?(?:insert|update|delete|merge|truncate)\b",
-    re.IGNORECASE | re.DOTALL,
-)
-"""Matches a statement that changes rows, also behind comments or in a WITH."""
+from relay.celery.sends import Send, names_in, report_outcome, rows_in, send_standalone
+from relay.celery.tracking import CHANGE, transaction_of
+from relay.write.sessions import _connections, listen, write_connection
 
 
 class SessionTasks(Tasks):
@@ -37,8 +29,6 @@ class SessionTasks(Tasks):
     """
 
     def __init__(self, session: Any) -> None:
-        from sqlalchemy import event
-
         super().__init__(session)
         self._tasks: list[tuple[Send, Any]] = []
         """Each unwritten task, with its transaction or savepoint."""
@@ -60,12 +50,16 @@ class SessionTasks(Tasks):
         """True if the transaction has changes. A transaction that began before `bind` counts as changed if the server
         cannot be asked, which is so for an asynchronous session and inside an outer transaction.
         """
-        event.listen(session, "after_begin", self._after_begin)
-        event.listen(session, "transient_to_pending", self._note_change)
-        event.listen(session, "before_commit", self._before_commit)
-        event.listen(session, "after_commit", self._after_commit)
-        event.listen(session, "after_rollback", self._after_rollback)
-        event.listen(session, "after_transaction_end", self._after_transaction_end)
+        listen(session, "after_begin", self._after_begin)
+        listen(session, "transient_to_pending", self._note_change)
+        listen(session, "before_commit", self._before_commit)
+        listen(session, "after_commit", self._after_commit)
+        listen(session, "after_rollback", self._after_rollback)
+        listen(session, "after_transaction_end", self._after_transaction_end)
+
+    def __del__(self) -> None:
+        # Call no `on_end`, because the garbage collector may have interrupted the client that it would use.
+        log_drop(names_in(self._take()), "its session was neither committed nor closed")
 
     def enter(self) -> None:
         self._ended = self.committed = False
@@ -105,13 +99,16 @@ class SessionTasks(Tasks):
         return self._changed or bool(session.deleted) or any(map(session.is_modified, session.dirty))
 
     def _server_has_changes(self) -> bool:
-        return not self._is_wrapped and any(_has_written(conn, locks_count=False) for conn in self._connections)
+        return not self._is_wrapped and any(map(server_has_changes, self._connections))
 
     def add(self, sends: Sequence[Send]) -> None:
         session = self.conn
         transaction = session.get_nested_transaction() or session.get_transaction() or self._begin()
         self._changed = self._has_changes() or self._server_has_changes()
         self._tasks += [(send, transaction) for send in sends]
+        # A listener of the commit, or of its flush, may send a task when `_before_commit` can no longer run.
+        if transaction_of(session).is_committing and transaction.is_active and not session.in_nested_transaction():
+            self._write()
 
     def send_after_commit(self, sends: Sequence[Send]) -> None:
         self.add(sends)
@@ -174,11 +171,14 @@ class SessionTasks(Tasks):
         self._committing = savepoint
         if savepoint is None or savepoint is previous_savepoint:
             session.flush()  # Listeners of the flush may add tasks.
-            if sends := [send for send, _ in self._tasks if rows_in([send])]:
-                conn = write_connection(session, atomic=True)
-                if not try_insert(conn, sends, conn.connection.dbapi_connection):
-                    return
-            self._track(self._take(lambda send, _: not send.bypass_reason), 0)
+            self._write()
+
+    def _write(self) -> None:
+        if sends := [send for send, _ in self._tasks if rows_in([send])]:
+            conn = write_connection(self.conn, atomic=True)
+            if not try_insert(conn, sends, conn.connection.dbapi_connection):
+                return
+        self._track(self._take(lambda send, _: not send.bypass_reason), 0)
 
     def _after_commit(self, session: Any) -> None:
         if not session.in_nested_transaction():
@@ -219,6 +219,11 @@ def _has_written(conn: Any, *, locks_count: bool = True) -> bool:
     return has_written(conn.connection.dbapi_connection, if_unknown=False, locks_count=locks_count)
 
 
+def server_has_changes(conn: Any) -> bool:
+    """As `_has_written`, but locking a row does not count."""
+    return _has_written(conn, locks_count=False)
+
+
 def _is_within(transaction: Any, outer: Any) -> bool:
     return transaction is not None and (transaction is outer or _is_within(transaction.parent, outer))
 
@@ -231,23 +236,17 @@ class ConnectionTasks(Tasks):
 
         super().__init__(conn)
         self._unwritten: list[Send] = []
-        self.committed = self._only_reads = False
-        """`committed` is True if a transaction has committed. `_only_reads` is True if SQLAlchemy has begun the open
-        transaction implicitly, and none of its statements so far has looked like a change.
-        """
+        self.committed = False
         for name in "savepoint", "release_savepoint", "commit", "rollback_savepoint", "rollback":
             event.listen(conn, name, getattr(self, f"_on_{name}"))
-        event.listen(conn, "before_cursor_execute", self._before_statement)
-        # SQLAlchemy's events do not show whether a transaction began implicitly or by the application's `begin()`. So
-        # wrap the private method that begins a transaction implicitly.
-        with private_api("sqlalchemy"):
-            conn._autobegin = partial(self._autobegin, conn._autobegin)
 
     def is_open(self) -> bool:
         conn = self.conn
         if not conn.in_transaction() or getattr(conn.connection.dbapi_connection, "autocommit", None) is True:
             return False
-        may_follow_commit = self.committed and self._only_reads and not self._savepoints
+        transaction = transaction_of(conn)
+        only_reads = not (transaction.is_explicit or transaction.has_changed)
+        may_follow_commit = self.committed and only_reads and not self._savepoints
         return not may_follow_commit or _has_written(conn)
 
     def add(self, sends: Sequence[Send]) -> None:
@@ -265,16 +264,6 @@ class ConnectionTasks(Tasks):
         all_sends = self._unwritten
         self._unwritten = [send for send in all_sends if send.message_id != message_id]
         return True if len(self._unwritten) < len(all_sends) else None
-
-    def _autobegin(self, autobegin: Callable[[], None]) -> None:
-        was_open = self.conn.in_transaction()
-        autobegin()
-        if not was_open:
-            self._only_reads = self.conn.in_transaction()
-
-    def _before_statement(self, connection: Any, cursor: Any, sql: str, *_: object) -> None:
-        if self._only_reads and CHANGE.match(sql):
-            self._only_reads = False
 
     def _write(self) -> None:
         sends, self._unwritten = self._unwritten, []
@@ -299,7 +288,6 @@ class ConnectionTasks(Tasks):
         self._write()
         self._savepoints = []
         self.committed = True
-        self._only_reads = False
         self._end("committed")
 
     def _on_rollback_savepoint(self, *_: object) -> None:
@@ -309,5 +297,4 @@ class ConnectionTasks(Tasks):
     def _on_rollback(self, *_: object) -> None:
         self._unwritten = []
         self._savepoints = []
-        self._only_reads = False
         self._end("dropped")

@@ -17,6 +17,7 @@ from django.utils import timezone
 
 from relay.django.task_runner import BACKPORT, BUILT_IN, new_result, send_signal
 from relay.write.django_tasks import headers_of
+from relay.write.django_transactions import refuse_other_transaction
 from relay.write.outbox import publish
 from relay.write.trace_headers import with_trace
 
@@ -52,8 +53,10 @@ class OutboxBackend(BaseTaskBackend):
 
         Raises:
             InvalidMessage: an argument is not valid JSON, such as NaN.
+            UsageError: the caller's transaction is on another database.
         """
         self.validate_task(task)
+        refuse_other_transaction(self.outbox_database, 'use a backend whose OPTIONS have "DATABASE": {}')
         result = new_result(task, str(uuid4()), args, kwargs, enqueued_at=timezone.now())
         run_after = task.run_after
         if run_after is not None and timezone.is_naive(run_after):  # Only with USE_TZ = False.

@@ -16,6 +16,7 @@ from relay.errors import InvalidMessage, UsageError
 from relay.jobs.arguments import payload_of
 from relay.jobs.options import backoff_of, check_names, exceptions_of, option_warnings, queue_of, seconds_of
 from relay.write.connections import django_alias, resolve
+from relay.write.django_transactions import refuse_other_transaction
 from relay.write.messages import Job, NewRow, one_row
 from relay.write.outbox import AsyncConnection, JobFields, Pending, aenqueue, enqueue
 from sinks.contract.declared import MARK, OPTIONS, Declared, is_evident
@@ -121,15 +122,18 @@ class JobFunction(JobDefinition, Generic[P, R]):
 
         Like a model's `save`, this method joins the open transaction, or commits at once if no transaction is open. To
         get an error in that case, give the job `require_transaction=True`.
+
+        Raises:
+            UsageError: the caller's transaction is on another database.
         """
         payload, options = self._payload_and_options(args, kwargs)
         options.setdefault("require_transaction", False)
-        return enqueue(django_alias(), self.kind, payload, **options)
+        return enqueue(self._django_alias(), self.kind, payload, **options)
 
     def adelay(self, /, *args: P.args, **kwargs: P.kwargs) -> Pending[UUID | None]:
         """The form of `delay` for an asynchronous view."""
         payload, options = self._payload_and_options(args, kwargs)
-        return aenqueue(django_alias(), self.kind, payload, **options)
+        return aenqueue(self._django_alias(), self.kind, payload, **options)
 
     def using(self, **options: Unpack[JobOptions]) -> Self:
         """Return the job with further options of `relay.enqueue`: `send_receipt.using(key="42").enqueue(conn, 42)`."""
@@ -143,6 +147,11 @@ class JobFunction(JobDefinition, Generic[P, R]):
         """Return one call of the job, for the list that `relay.enqueue_many` takes."""
         payload, options = self._payload_and_options(args, kwargs)
         return Job(kind=self.kind, args=payload, **_message_fields(options))
+
+    def _django_alias(self) -> str:
+        alias = django_alias()
+        refuse_other_transaction(alias, "call the job's enqueue({}, …)")
+        return alias
 
     def _payload_and_options(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[dict[str, Any], JobOptions]:
         """Return the payload and the options of one call."""

@@ -1,7 +1,7 @@
 """Finds out, for the send report, how the send of a Celery task relates to the transactions of SQLAlchemy.
 
-The application may not have wrapped its sessions in `bind` yet. So this module listens to the events of all engines and
-sessions.
+The application may not use the outbox yet, and its tests may never really commit. So this module listens to the events
+of all engines and sessions.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from typing import Any, Final
 
 from celery import signals
 
+from relay.celery import tracking, unbound
 from relay.celery.joined import PsycopgTasks, Tasks
 from relay.celery.sends import Send
-from relay.celery.transactions import _binding, bound
-from relay.celery.waiting import CHANGE
+from relay.celery.tracking import CHANGE
+from relay.celery.transactions import _binding, bound, tasks_of
 from relay.report.lines import ObservedSend
 
 _last_step: Final[ContextVar[str | None]] = ContextVar("outbox_last_step", default=None)
@@ -34,8 +35,9 @@ def install() -> None:
     from sqlalchemy.engine import Engine
     from sqlalchemy.orm import Session
 
+    tracking.start()
     event.listen(Engine, "before_cursor_execute", _on_statement)
-    event.listen(Session, "transient_to_pending", lambda *_: _last_step.set("change"))
+    event.listen(Session, "transient_to_pending", _on_add)
     event.listen(Engine, "commit", lambda _: _on_end("commit"))
     event.listen(Engine, "rollback", lambda _: _on_end(None))
     # In a test's outer transaction, a session's commit does not reach the engine.
@@ -55,11 +57,13 @@ def forget(*_: object, **__: object) -> None:
     """Note the start of a request, a task or a test, to which earlier commits do not belong."""
     _last_step.set(None)
     _last_session.set(None)
+    tracking.forget()
 
 
 @contextmanager
 def as_in_worker() -> Iterator[None]:
     tokens: list[Any] = [_callers_binding.set(_binding.get()), _last_step.set(None), _last_session.set(None)]
+    tokens.append(tracking.forget())
     try:
         yield
     finally:
@@ -86,9 +90,9 @@ def classify(send: ObservedSend, tasks: Tasks | None) -> None:
     # SQLAlchemy's events do not cover a plain psycopg connection.
     follows_commit = tasks.committed if tasks and type(tasks) in (Tasks, PsycopgTasks) else step == "commit"
     standalone_outcome = "after_commit" if follows_commit else "no_transaction"
-    if tasks is None:
-        send.record(standalone_outcome, "unbound" if step else None)
-    elif not tasks.is_open():
+    if tasks is None and step == "change":
+        _classify_unbound(send)
+    elif tasks is None or not tasks.is_open():
         send.record(standalone_outcome)
     # The base class `Tasks` serves psycopg2, which does not tell us whether a transaction commits or rolls back. So the
     # outcome is recorded at once.
@@ -108,9 +112,27 @@ def classify(send: ObservedSend, tasks: Tasks | None) -> None:
         tasks.add([Send(on_end)])
 
 
+def _classify_unbound(send: ObservedSend) -> None:
+    """Record a send that follows a change outside a `bind` block."""
+    conns = unbound.open_transactions()
+    if len(conns) != 1:
+        send.record("no_transaction", "unbound")
+        return
+    # If a session runs inside a test's outer transaction, the session's commit is the one that counts in production.
+    session = reference() if (reference := _last_session.get()) else None
+    is_inside = session is not None and session.in_transaction() and session.bind is conns[0]
+    outcomes = {"committed": "in_transaction", "dropped": "rolled_back", "alone": "no_transaction"}
+    tasks_of(session if is_inside else conns[0]).add([Send(lambda outcome: send.record(outcomes[outcome]))])
+
+
 def _has_unflushed_changes() -> bool:
     session = reference() if (reference := _last_session.get()) else None
     return session is not None and bool(session.deleted or any(map(session.is_modified, session.dirty)))
+
+
+def _on_add(session: Any, _: object) -> None:
+    _last_step.set("change")
+    _last_session.set(weakref.ref(session))
 
 
 def _on_statement(conn: Any, cursor: Any, sql: str, *_: object) -> None:

@@ -29,8 +29,9 @@ CHANGES: Final = {
     "The test did not run the callback.",
     "callback_at_once": "Put the change of data and the call into one transaction.atomic(). "
     "Once the outbox is on, remove on_commit.",
-    "unbound": "Bind the session or connection with relay.celery.bind, and send the task before the commit.",
-    "other_database": "The transaction is on another database. Set outbox_database to its alias, or bind that alias.",
+    "unbound": "The call has several transactions, or none in its own thread. Choose one with relay.celery.bind.",
+    "other_database": "The transaction is on another database, so the outbox refuses the call. "
+    "Set outbox_database to its alias, bind that alias, or use on_commit.",
     "opted_out": "The task goes straight to the broker. To protect it, remove outbox=False or connection=.",
 }
 """The change to make, by a line's `reason`, or else by its outcome."""

@@ -9,7 +9,7 @@ attributes at import time. Instead, the first write raises `UnsupportedLibrary` 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from typing import Any, Final
@@ -39,7 +39,7 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
     if not _binds(session) and getattr(session.get_bind, "__func__", None) is Session.get_bind:
         return session.connection()
     with private_api("sqlalchemy"):
-        _ = session._flushing, session.dispatch.before_commit.listeners
+        _ = session._flushing
     chosen_conn = _chosen_connection(session)
     # Request the connection on every write, because a connection joins the session's savepoint only on request.
     conn = session.connection(bind_arguments={"bind": chosen_conn or _choose_bind(session, atomic=atomic)})
@@ -47,13 +47,20 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
     if atomic and not session.twophase:
         session.info[_CONNECTION_KEY] = session.get_transaction(), conn
         if not event.contains(session, "before_commit", _refuse_split_commit):
-            # The caller may itself be a `before_commit` listener. Copy the listeners, because they must not change
-            # while SQLAlchemy iterates over them.
-            dispatch = session.dispatch.before_commit
-            if dispatch.listeners:
-                dispatch.listeners = dispatch.listeners.copy()
-            event.listen(session, "before_commit", _refuse_split_commit)
+            listen(session, "before_commit", _refuse_split_commit)
     return conn
+
+
+def listen(session: Any, name: str, listener: Callable[..., None]) -> None:
+    """Add a listener to a session, even if the caller is a listener of the same event."""
+    from sqlalchemy import event
+
+    # Copy the listeners, because they must not change while SQLAlchemy iterates over them.
+    with private_api("sqlalchemy"):
+        dispatch = getattr(session.dispatch, name)
+        if dispatch.listeners:
+            dispatch.listeners = dispatch.listeners.copy()
+    event.listen(session, name, listener)
 
 
 def mark_changed(conn: Any) -> None:

@@ -49,6 +49,9 @@ select 1
                           where pid operator(pg_catalog.=) pg_catalog.pg_backend_pid() and relation is not null
                             and mode operator(pg_catalog.<>) all ('{AccessShareLock,RowShareLock}')) end
 
+-- name: is_read_only
+select 1 where pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool
+
 -- name: savepoint
 savepoint relay_task
 

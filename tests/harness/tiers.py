@@ -55,6 +55,7 @@ CORE = (
     "integration/order/test_defaults.py::test_a_dead_message_blocks_its_key_until_it_is_requeued",
     *_files("integration/process", "delivery lease_margin"),
     *_files("integration/write", "routing"),
+    "integration/celery/test_unbound.py::test_a_task_shares_the_fate_of_its_session",
     "integration/database/test_versions.py::test_each_function_has_one_copy",
     "integration/database/test_versions.py::test_an_upgrade_waits_until_the_old_relays_have_stopped",
     "integration/database/test_versions.py::test_a_script_refuses_another_version",

@@ -223,6 +223,16 @@ for conn in Session(engine), Session(engine, autocommit=True), Session(binds={sa
         transaction.rollback()
         with conn.begin():
             note.delay("joined")
+for conn in Session(engine), Session(engine, autocommit=True), engine.connect():
+    with conn:
+        transaction = conn.begin()
+        conn.execute(sa.text("update relay.outbox set kind = kind where false"))
+        note.delay("rolled back")
+        transaction.rollback()
+        with conn.begin():
+            note.delay("unbound")
+        conn.execute(sa.text("select 1"))
+        note.delay("after a read")
 
 async def main():
     async with AsyncSession(create_async_engine(with_asyncpg, poolclass=sa.pool.NullPool)) as session, bind(session):
@@ -241,6 +251,6 @@ def test_the_oldest_libraries_without_any_extra(variables, outbox, written, tmp_
     old = "celery[redis]==5.3.*", "kombu==5.3.*", "django==4.2.*", "sqlalchemy[asyncio]==1.4.*"
     python, file = python_with(None, *old, "psycopg2-binary", "asyncpg"), tmp_path / "sends.jsonl"
     run_quietly(python, "-c", OLDEST, outbox.url, **variables(), OUTBOX_RELAY_REPORT=str(file) * reports)
-    assert written() == ["django", *["alone"] * 6, *["joined"] * 4, "async"]
+    assert written() == ["django", *["alone"] * 6, *["joined"] * 4, *["unbound", "after a read"] * 3, "async"]
     if reports:
-        assert [file.read_text().count(outcome) for outcome in ("in_transaction", "rolled_back")] == [5, 4]
+        assert [file.read_text().count(outcome) for outcome in ("in_transaction", "rolled_back")] == [5, 7]

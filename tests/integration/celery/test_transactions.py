@@ -12,12 +12,13 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 from asgiref.sync import async_to_sync, sync_to_async
-from django.db import DataError, connection, transaction
+from django.db import DataError, connection, connections, transaction
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from relay import DatabaseUnavailable, UsageError
 from relay.celery import Celery, asend, bind
+from relay.jobs import job
 from tests.harness.orm_models import Base, Order
 from tests.harness.orm_writers import django_database
 from tests.servers.base import wait_until
@@ -25,6 +26,10 @@ from tests.servers.proxy import Direction, FaultProxy
 
 
 class Undo(Exception):
+    pass
+
+
+def noop():
     pass
 
 
@@ -62,6 +67,53 @@ def test_django(django_app, written):
         add.delay("other database")
         raise Undo
     assert written() == ["at once", "committed", "with the commit", "after the commit"]
+
+
+def test_a_transaction_on_another_database_of_django_refuses_the_task(django_app, new_app, written, monkeypatch):
+    from django_tasks import task
+
+    from relay.django.task_backend import OutboxBackend
+
+    monkeypatch.delenv("DJANGO_ALLOW_ASYNC_UNSAFE")
+    backend = OutboxBackend("default", {})
+
+    @async_to_sync
+    async def in_coroutine(send):
+        await send()
+
+    async def delay():
+        django_app.add.delay()
+
+    senders = [
+        django_app.add.delay,
+        django_app.add.delay_on_commit,
+        job(kind="noop")(lambda: None).delay,
+        lambda: backend.enqueue(task(noop), [], {}),
+        lambda: in_coroutine(delay),
+        lambda: in_coroutine(lambda: asend(django_app.add.s())),
+        lambda: in_coroutine(job(kind="noop")(lambda: None).adelay),
+    ]
+    for count, send in enumerate(senders, 1):
+        with transaction.atomic("billing"):
+            with pytest.raises(UsageError):
+                send()
+            with transaction.atomic():
+                send()
+            transaction.on_commit(send, using="billing")
+        assert len(written()) == 2 * count
+    with transaction.atomic(), pytest.raises(UsageError):
+        new_app().add.delay()  # Its outbox_database is an engine.
+
+
+def test_djangos_other_database_with_manual_commits_counts_once_it_has_written(django_app, written):
+    transaction.set_autocommit(False, "billing")
+    with connections["billing"].cursor() as cursor:
+        cursor.execute("select 1")
+        django_app.add.delay(1)
+        cursor.execute("create table invoices ()")
+        with pytest.raises(UsageError):
+            django_app.add.delay(2)
+    assert written() == [1]
 
 
 def test_django_in_an_asynchronous_view(django_app, written, monkeypatch):

@@ -43,11 +43,11 @@ def session(request):
 def test_unbound(session):
     mail.delay("s3cret")  # -> no_transaction
     session.add(order := Order())
-    mail.delay()  # -> no_transaction unbound
+    mail.delay()  # -> in_transaction
     session.commit()
-    mail.delay(order.id)  # -> after_commit unbound
+    mail.delay(order.id)  # -> after_commit
     session.delete(order)
-    mail.delay()  # -> no_transaction unbound
+    mail.delay()  # -> rolled_back
 
 
 def test_bound(session):

@@ -1,0 +1,242 @@
+"""A task never escapes its caller's transaction, even if the application has not called `bind`."""
+
+import asyncio
+import gc
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
+
+import greenlet
+import pytest
+import sqlalchemy as sa
+from celery.app.trace import build_tracer
+from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+from relay import UsageError
+from relay.celery import asend, bind
+from tests.harness.orm_models import Base, Order
+
+IN_THE_ORDERS_TRANSACTION = "select payload->0->0 from relay.outbox o join orders on o.xmin = orders.xmin order by o.id"
+
+
+@pytest.fixture
+def add(new_app, engine):
+    Base.metadata.create_all(engine)
+    return new_app().add
+
+
+def test_a_task_shares_the_fate_of_its_session(add, engine, outbox, written):
+    with orm.Session(engine) as session:
+        session.add(Order())
+        add.delay("rolled back")
+        session.rollback()
+        session.add(order := Order())
+        add.delay("committed")
+        assert written() == []
+        session.commit()
+        add.delay(f"after the commit of {order.id}")
+        session.rollback()
+    assert written() == ["committed", "after the commit of 1"]
+    assert outbox.sql(IN_THE_ORDERS_TRANSACTION) == [("committed",)]
+
+
+STEPS = {
+    "insert": "insert into orders values (default)",
+    "function": "select place_order()",
+    "read": "select * from orders",
+    "lock": "select * from orders for update",
+    "read_only": "set transaction read only",
+}
+AT_ONCE = [
+    "read",
+    "insert commit",
+    "insert commit read",
+    "insert commit lock",
+    "insert rollback read",
+    "begin commit read",
+    "begin read_only",
+]
+JOINING = ["begin", "begin read", "insert", "function", "read begin_nested", "insert commit read insert"]
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+@pytest.mark.parametrize("opener", [orm.Session, sa.Engine.connect])
+def test_only_a_transaction_that_has_written_or_is_explicit_is_joined(add, engine, outbox, written, opener, driver):
+    outbox.sql(f"create function place_order() returns void language sql as '{STEPS['insert']}'")
+    other_engine = sa.create_engine(engine.url.set(drivername=f"postgresql+{driver}"), poolclass=sa.NullPool)
+    for end in "rollback", "commit":
+        for steps in AT_ONCE + JOINING:
+            outbox.sql("delete from relay.outbox")
+            with opener(other_engine) as conn:
+                for step in steps.split():
+                    conn.execute(sa.text(STEPS[step])) if step in STEPS else getattr(conn, step)()
+                add.delay(1)
+                assert written() == [1] * (steps in AT_ONCE), steps
+                getattr(conn, end)()
+            assert written() == [1] * (steps in AT_ONCE or end == "commit"), (steps, end)
+
+
+def test_changes_that_are_not_flushed_count(add, engine, written):
+    with orm.Session(engine) as session:
+        session.add(order := Order())
+        session.commit()
+        for change in session.delete, lambda order: setattr(order, "id", 7):
+            change(order)
+            add.delay(1)
+            session.rollback()
+    assert written() == []
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
+def test_each_asyncio_task_joins_its_own_transaction(new_app, add, engine, written, driver):
+    url = engine.url.set(drivername=f"postgresql+{driver}")
+    add = new_app(outbox_database=url.render_as_string(hide_password=False)).add
+
+    async def child(number):
+        add.delay(number)
+
+    async def request(conn, number, barrier):
+        async with conn:
+            await conn.execute(sa.insert(Order))
+            await barrier.wait()
+            add.delay(number)
+            await asend(add.s(number + 10))
+            await asyncio.create_task(child(number + 20))
+            await (conn.rollback() if number % 2 else conn.commit())
+            await conn.execute(sa.select(Order))
+            await asend(add.s(number + 30))
+
+    async def main():
+        pool, barrier = create_async_engine(url, poolclass=sa.NullPool), asyncio.Barrier(4)
+        conns = AsyncSession(pool), AsyncSession(pool), pool.connect(), pool.connect()
+        await asyncio.gather(*(request(conn, number, barrier) for number, conn in enumerate(conns)))
+
+    asyncio.run(main())
+    assert sorted(written()) == [0, 2, 10, 12, 20, 21, 22, 23, 30, 31, 32, 33]
+
+
+def test_no_other_thread_or_greenlet_joins(add, engine, written):
+    with orm.Session(engine) as session, ThreadPoolExecutor(1) as thread:
+        session.add(Order())
+        thread.submit(copy_context().run, add.delay, "thread").result()
+        other = greenlet.greenlet(add.delay)
+        other.gr_context = copy_context()
+        other.switch("greenlet")
+        session.rollback()
+    assert written() == ["thread", "greenlet"]
+
+
+def test_a_transaction_follows_its_request_through_a_thread_pool(add, engine, written):
+    def endpoint():
+        session.execute(sa.insert(Order))
+        add.delay("rolled back")
+
+    with orm.Session(engine) as session, ThreadPoolExecutor(1) as thread:
+        session.execute(sa.select(Order))
+        thread.submit(endpoint).result()
+        thread.submit(add.delay, "another request").result()
+        session.rollback()
+    assert written() == ["another request"]
+
+
+@pytest.mark.parametrize("name", ["before_commit", "before_flush", "after_flush", "after_commit"])
+def test_the_first_task_comes_from_a_listener(add, engine, outbox, written, name):
+    with orm.Session(engine) as session:
+        sa.event.listen(session, name, lambda *_: add.delay(1))
+        session.add(Order())
+        session.commit()
+        assert written() == [1]
+    assert len(outbox.sql(IN_THE_ORDERS_TRANSACTION)) == (name != "after_commit")
+
+
+def test_a_task_of_after_commit_joins_no_enclosing_transaction(add, engine, written):
+    with engine.connect() as conn, orm.Session(engine) as session:
+        conn.begin()
+        sa.event.listen(session, "after_commit", lambda _: add.delay(1))
+        session.add(Order())
+        session.commit()
+        assert written() == [1]
+
+
+def test_a_savepoint_that_began_before_the_first_task(add, engine, written):
+    for opener in orm.Session, sa.Engine.connect:
+        with opener(engine) as conn, conn.begin():
+            with suppress(KeyError), conn.begin_nested():
+                add.delay("savepoint")
+                raise KeyError
+            add.delay(1)
+    assert written() == [1, 1]
+
+
+@pytest.mark.parametrize("mode", ["conditional_savepoint", "create_savepoint"])
+def test_a_session_inside_a_connections_transaction(add, engine, written, mode):
+    for end in "rollback", "commit":
+        with engine.connect() as conn, conn.begin() as outer, orm.Session(conn, join_transaction_mode=mode) as session:
+            session.add(Order())
+            add.delay(end)
+            session.commit()
+            add.delay(end)
+            getattr(outer, end)()
+    assert written() == ["commit"] * 2
+
+
+def test_autocommit_is_no_transaction(add, engine, written):
+    own_engine = sa.create_engine(engine.url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)
+    for autocommit in own_engine, engine.execution_options(isolation_level="AUTOCOMMIT"):
+        with orm.Session(autocommit) as session, session.begin(), autocommit.begin() as conn:
+            conn.execute(sa.insert(Order))
+            session.add(Order())
+            add.delay(1)
+            session.flush()
+            add.delay(2)
+            assert written()[-2:] == [1, 2]
+    assert len(written()) == 4
+
+
+def test_several_transactions_need_bind(add, engine, written):
+    with orm.Session(engine) as session, session.begin(), engine.begin():
+        with pytest.raises(UsageError):
+            add.delay("refused")
+        with bind(session):
+            add.delay(1)
+    assert written() == [1]
+
+
+def test_changes_in_another_database_refuse_the_task(add, written):
+    other_engine = sa.create_engine("sqlite://", poolclass=sa.NullPool)
+    with other_engine.begin() as conn:
+        conn.execute(sa.text("create table notes (id)"))
+        conn.execute(sa.text("select * from notes"))
+        add.delay("after a read")
+        conn.execute(sa.text("insert into notes values (1)"))
+        with pytest.raises(UsageError):
+            add.delay("refused")
+    assert written() == ["after a read"]
+
+
+def test_a_worker_retries_at_once_and_forgets_what_a_task_has_left_open(add, engine, written):
+    @add.app.task(bind=True, shared=False)
+    def fails(self, text):
+        session.add(Order())
+        add.delay("rolled back")
+        raise self.retry(countdown=0)
+
+    @add.app.task(shared=False)
+    def follows(text):
+        add.delay(text)
+
+    with orm.Session(engine) as session:
+        for task in fails, follows:
+            build_tracer(task.name, task, app=add.app)(task.name, [task.__name__], {}, {"id": task.name})
+    assert written() == ["fails", "follows"]
+
+
+def test_the_task_of_an_abandoned_session_is_logged(add, engine, written, caplog):
+    session = orm.Session(engine)
+    session.add(Order())
+    add.delay(1)
+    del session
+    gc.collect()
+    add.delay(2)
+    assert (written(), [record.code for record in caplog.records]) == ([2], ["tasks_dropped"])
