@@ -8,13 +8,14 @@ PYTEST_DONT_REWRITE keeps pytest from warning if a test imports `Outbox` before 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from importlib.util import find_spec
 from inspect import isawaitable, iscoroutine
 from os import PathLike
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, cast
 from uuid import UUID
 
 from relay.basics.statements import statement
@@ -40,6 +41,11 @@ _Query: TypeAlias = Callable[[SqlCall], Awaitable[Rows]]
 """A function that runs a statement, either for the synchronous methods or for the async methods."""
 
 
+_IMPORTED_AT: Final = time.monotonic()
+_LATENCY_S: Final = 0.25
+"""The time that a statement may take to reach the database, whose clock dates the messages."""
+
+
 class _OutboxRow(NamedTuple):
     """A row of the outbox."""
 
@@ -52,12 +58,15 @@ class Outbox:
     """The outbox as one connection sees it. A `kind` argument is a function with `@job`, or a text in which * matches
     any characters and ? matches one.
 
+    Messages that are older than the test run are ignored, because they may be real.
+
     Args:
         conn: a connection that `publish` takes. Its role needs `relay_worker`. With an asynchronous connection, use
             `apublished`, `adrain` and `arun_jobs`.
 
     Raises:
-        UsageError: from any method, if `conn` is not such a connection.
+        UsageError: from any method, if `conn` is not such a connection. From `drain` and `run_jobs`, if a relay is
+            running on the database.
     """
 
     def __init__(self, conn: Any) -> None:
@@ -187,6 +196,8 @@ class Outbox:
         scheduled: bool,
     ) -> list[Message]:
         """Deliver until no new message is left. Both callbacks take a message and the name of its sink."""
+        if await query(SqlCall(statement("testing/testing/live_relay"), {}, returns_rows=True)):
+            raise UsageError("a relay is running on this database, so its messages may be real: use a test database")
         delivered: list[Message] = []
         seen_ids: set[int] = set()
         stuck_keys: set[tuple[str, str | None]] = set()
@@ -252,9 +263,14 @@ async def _published(query: _Query, kind: Kind, key: str | None, sink: str | Non
     ]
 
 
+def _run_age_s(clock: Callable[[], float] = time.monotonic) -> float:
+    """Return the age of the test run. The default argument keeps the real clock when a test freezes the time."""
+    return clock() - _IMPORTED_AT + _LATENCY_S
+
+
 async def _read_outbox(query: _Query) -> list[_OutboxRow]:
     outbox_rows = []
-    rows = await query(SqlCall(statement("testing/testing/messages"), {}, returns_rows=True))
+    rows = await query(SqlCall(statement("testing/testing/messages"), {"age_s": _run_age_s()}, returns_rows=True))
     for row_id, sink, kind, key, payload, body, headers, message_id, attempts, created_us, is_due in rows:
         body = None if body is None else bytes(body)
         row: Any = SimpleNamespace(
