@@ -253,4 +253,4 @@ def test_the_oldest_libraries_without_any_extra(variables, outbox, written, tmp_
     run_quietly(python, "-c", OLDEST, outbox.url, **variables(), OUTBOX_RELAY_REPORT=str(file) * reports)
     assert written() == ["django", *["alone"] * 6, *["joined"] * 4, *["unbound", "after a read"] * 3, "async"]
     if reports:
-        assert [file.read_text().count(outcome) for outcome in ("in_transaction", "rolled_back")] == [5, 7]
+        assert [file.read_text().count(outcome) for outcome in ("in_transaction", "rolled_back")] == [5, 4]

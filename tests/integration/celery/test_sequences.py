@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from random import Random
 
@@ -215,6 +215,10 @@ PROGRAMS = {
     "session with asyncpg": OnSession,
     "connection": OnConnection,
     "connection with asyncpg": OnConnection,
+    "session, unbound": OnSession,
+    "session, unbound, with asyncpg": OnSession,
+    "connection, unbound": OnConnection,
+    "connection, unbound, with asyncpg": OnConnection,
     "psycopg": OnDriver,
     "psycopg2": OnDriver,
     "django": InDjango,
@@ -234,8 +238,9 @@ def opened(name, url):
             yield conn
     else:
         engine = sa.create_engine(url.replace("postgresql:", f"postgresql+{name.partition(' with ')[2] or 'psycopg'}:"))
-        with orm.Session(engine) if name.startswith("session") else engine.connect() as conn, bind(conn):
-            yield conn
+        with orm.Session(engine) if name.startswith("session") else engine.connect() as conn:
+            with nullcontext() if "unbound" in name else bind(conn):
+                yield conn
         engine.dispose()
 
 
