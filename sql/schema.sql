@@ -218,7 +218,7 @@ comment on column relay.outbox.attempts is 'The number of failed attempts. Outag
 comment on column relay.outbox.max_attempts is
   'The number of attempts after which the message is dead. If null, the setting of its sink applies.';
 comment on column relay.outbox.dedupe_key is
-  'Deduplication key. By default, a sink has at most one pending message with this value. See on_duplicate.';
+  'Deduplication key. By default, a message is dropped if one of its kind with this value waits in its sink. See on_duplicate.';
 comment on column relay.outbox.prior_tokens is
   'The tokens of earlier claims whose outcome is unknown. If set, the broker may already have the message.';
 comment on column relay.outbox.last_error is 'The latest error, or other reason why the message was not delivered.';
@@ -231,7 +231,7 @@ comment on column relay.outbox.destination is
 comment on column relay.outbox.native is 'The original row of a job that a cut-over has moved, so that a rollback can restore it.';
 comment on column relay.outbox.expires_at is 'After this time, the message is moved to relay.dead as expired instead of being sent.';
 comment on column relay.outbox.on_duplicate is
-  'How the message is merged with pending messages that have its dedupe_key: keep, replace or debounce.';
+  'How the message is merged with pending messages that have its dedupe_key: keep, replace or debounce. drop means the same as null.';
 comment on column relay.outbox.max_wait is 'The longest time after created_at for which a debounce can postpone the message.';
 comment on column relay.outbox.copies is 'The number of sinks to which the message was written. Null means one.';
 comment on column relay.outbox.hold is 'The id of the hold (relay.holds) for which the message is parked.';

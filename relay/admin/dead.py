@@ -191,8 +191,8 @@ def headers_at(database: Database, sql: LiteralString, params: dict[str, Any]) -
 def requeue(database: Database, ids: list[int], *, again: bool = False, keep_expiry: bool = False) -> Requeued:
     """Move dead messages back to the outbox, due now, with the same id, sink and key, and with attempts reset to 0.
 
-    A key that one of them blocked is released. A message stays dead if a pending message has its dedupe_key, or an open
-    transaction is writing that key.
+    A key that one of them blocked is released. A message stays dead if a waiting message of its kind has its
+    dedupe_key, or an open transaction is writing that key.
 
     Args:
         again: give each a new message_id and forget its earlier claims, so that no broker skips it as a duplicate.
@@ -225,10 +225,12 @@ def count_duplicates(database: Database, filters: Filters) -> int:
     seen_keys = set[tuple[str, bytes, bytes | None]]()
     for page in pages(database, filters):
         ids = [message.id for message in page]
-        for sink, key, kind, is_taken in database.query(statement("admin/dead/dedupe_keys"), {"ids": ids}):
+        for sink, key, kind, is_taken, is_in_doubt in database.query(statement("admin/dead/dedupe_keys"), {"ids": ids}):
             if is_taken or (sink, key, kind) in seen_keys:
                 duplicates += 1
-            seen_keys |= {(sink, key, kind), (sink, key, None)}
+            seen_keys.add((sink, key, None))
+            if not is_in_doubt:
+                seen_keys.add((sink, key, kind))
     return duplicates
 
 

@@ -174,7 +174,7 @@ def requeue(
     """Put dead messages back into the outbox (requeue, or retry).
 
     The messages keep their id (and therefore their position in the order), their message_id and their errors. Their
-    attempt counts are reset to zero. A message stays dead if a pending message has the same dedupe_key.
+    attempt counts are reset to zero. A message stays dead if a waiting message of its kind has its dedupe_key.
 
     Expired messages are sent only if you select them with --expired, or by id.
 

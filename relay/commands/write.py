@@ -52,7 +52,7 @@ _message_options = stacked(
         help="Attempts before the message is dead. Default: the sink's max_attempts.",
     ),
     click.option(
-        "--dedupe-key", metavar="TEXT", help="If a pending message has this key, write nothing and print: duplicate."
+        "--dedupe-key", metavar="TEXT", help="If a waiting message of this kind has this key, print: duplicate."
     ),
     click.option(
         "--on-duplicate",

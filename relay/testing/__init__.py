@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager, nullcontext, suppress
 from importlib.util import find_spec
 from inspect import isawaitable, iscoroutine
 from os import PathLike
@@ -52,6 +52,7 @@ class _OutboxRow(NamedTuple):
     message: Message
     sink: str
     is_due: bool
+    has_dedupe_key: bool
 
 
 class Outbox:
@@ -206,7 +207,7 @@ class Outbox:
             rows = [row for row in new_rows if row.is_due or scheduled]
             if not rows:
                 return delivered
-            for message, sink, _ in rows:
+            for message, sink, _, has_dedupe_key in rows:
                 seen_ids.add(message.id)
                 is_stuck = message.key is not None and (sink, message.key) in stuck_keys
                 if is_stuck or not should_deliver(message, sink):
@@ -216,10 +217,10 @@ class Outbox:
                     self._failures.remove(failure)
                     stuck_keys.add((sink, message.key))
                 else:
-                    await deliver(message, sink)
+                    async with _as_claimed(query, message) if has_dedupe_key else nullcontext():
+                        await deliver(message, sink)
                     delivered.append(message)
-                outcome = "failed" if failure else "delivered"
-                await query(SqlCall(statement(f"testing/testing/{outcome}"), {"id": message.id}, returns_rows=False))
+                await _record(query, "failed" if failure else "delivered", message)
 
     async def _query(self, call: SqlCall) -> Rows:
         """Run a statement for a plain method, without ever suspending."""
@@ -254,11 +255,27 @@ def _kind_filter(kind: Kind) -> Callable[[str], bool]:
     raise UsageError(f"kind: expected a text or a function with @job, got {type(kind).__name__}")
 
 
+async def _record(query: _Query, step: str, message: Message) -> None:
+    await query(SqlCall(statement(f"testing/testing/{step}"), {"id": message.id}, returns_rows=False))
+
+
+@asynccontextmanager
+async def _as_claimed(query: _Query, message: Message) -> AsyncIterator[None]:
+    """While a message is being delivered, a new one with its `dedupe_key` is no duplicate."""
+    await _record(query, "started", message)
+    try:
+        yield
+    except BaseException:
+        with suppress(Exception):  # The handler may have aborted the transaction, and its own error says more.
+            await _record(query, "interrupted", message)
+        raise
+
+
 async def _published(query: _Query, kind: Kind, key: str | None, sink: str | None) -> list[Message]:
     matches_kind = _kind_filter(kind)
     return [
         message
-        for message, message_sink, _ in await _read_outbox(query)
+        for message, message_sink, *_ in await _read_outbox(query)
         if matches_kind(message.kind) and key in (None, message.key) and sink in (None, message_sink)
     ]
 
@@ -271,7 +288,7 @@ def _run_age_s(clock: Callable[[], float] = time.monotonic) -> float:
 async def _read_outbox(query: _Query) -> list[_OutboxRow]:
     outbox_rows = []
     rows = await query(SqlCall(statement("testing/testing/messages"), {"age_s": _run_age_s()}, returns_rows=True))
-    for row_id, sink, kind, key, payload, body, headers, message_id, attempts, created_us, is_due in rows:
+    for row_id, sink, kind, key, payload, body, headers, message_id, attempts, created_us, *flags in rows:
         body = None if body is None else bytes(body)
         row: Any = SimpleNamespace(
             id=row_id,
@@ -284,7 +301,7 @@ async def _read_outbox(query: _Query) -> list[_OutboxRow]:
             attempts=attempts + 1,
             created_us=created_us,
         )
-        outbox_rows.append(_OutboxRow(Message(row), sink, is_due))
+        outbox_rows.append(_OutboxRow(Message(row), sink, *flags))
     return outbox_rows
 
 

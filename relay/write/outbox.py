@@ -99,12 +99,11 @@ def publish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = T
         message_id: the idempotency key, the same on every copy that is ever sent. Default: a random UUID.
         run_at: the earliest delivery. A `timedelta` is added to the database's clock; a `datetime` needs a time zone.
         max_attempts: the number of failed attempts after which the message is dead. Default: the sink's.
-        dedupe_key: up to 1024 bytes. The message is a duplicate if a pending, unexpired message in the same sink has
-            this key.
-        on_duplicate: what to do if the new message is a duplicate. By default, the new message is dropped. "keep" drops
-            it only if the older message is still waiting. "replace" replaces the older message. "debounce" replaces the
-            older message if that is not due yet, and needs `run_at` and `max_wait`. With all three values, the new
-            message is also sent if the older message is already being sent.
+        dedupe_key: up to 1024 bytes. The message is dropped if an earlier one of its kind and sink has this key, and
+            will be sent after your commit.
+        on_duplicate: merge the message with a waiting one of any kind instead. "keep" keeps the older message, and
+            "replace" replaces it. "debounce" replaces the older message if that is not due yet, and needs `run_at` and
+            `max_wait`. With all three values, the new message is also sent if the older message is already being sent.
         max_wait: for "debounce", the longest time between the first write of a burst and the message becoming due.
         expires_at: the time from which the message is no longer sent, in the same forms as `run_at`.
         priority: "urgent", "high", "normal" (the default) or "low". In a backlog, higher priorities are sent first.

@@ -57,7 +57,7 @@ select convert_to(payload::text, getdatabaseencoding()), body from relay.dead wh
 
 -- name: requeue
 -- Move dead messages back to the outbox. They keep their ids, and so their order. The trigger recomputes the shard, because the number of
--- shards may have changed. A message stays dead if a pending message has its dedupe_key.
+-- shards may have changed. A message stays dead if a waiting message of its kind has its dedupe_key.
 -- With `again`, a message gets a new message_id and loses its claim tokens, so every broker treats it as new.
 -- The header relay.refused is removed, because the operator wants the message sent. So is a past expires_at, unless `keep_expiry` is set.
 with batch as (
@@ -100,14 +100,18 @@ select (select count(*) from relay.dead where id = any(%(ids)s)),
           from (select from relay.dead where id = any(%(ids)s) and dedupe_key is not null for update skip locked) free)
 
 -- name: dedupe_keys
--- For a dry run: each dead message's dedupe_key as bytes, its kind if deduplication is per kind, and whether a pending duplicate exists.
+-- For a dry run: each dead message's dedupe_key and kind as bytes, whether a duplicate waits, and whether it is in doubt itself. A
+-- schedule's tick has no kind here, and yields to any pending message, as in relay.find_duplicate.
 select d.sink, convert_to(d.dedupe_key, getdatabaseencoding()),
-       case when d.headers ->> 'relay.dedupe' = 'kind' then convert_to(d.kind, getdatabaseencoding()) end,
+       case when not scope.is_tick then convert_to(d.kind, getdatabaseencoding()) end,
        exists (select from relay.outbox o
-                where o.sink = d.sink and o.dedupe_key = d.dedupe_key
-                  and case when d.headers ->> 'relay.dedupe' = 'kind' then o.kind = d.kind else o.on_duplicate is null end
-                  and (o.expires_at > now()) is not false)
+                where o.sink = d.sink and o.dedupe_key = d.dedupe_key and (o.expires_at > now()) is not false
+                  and (scope.is_tick
+                       or o.kind = d.kind and o.prior_tokens is null
+                          and not exists (select from relay.claims c where c.sink = o.sink and o.id = any(c.ids)))),
+       d.prior_tokens is not null
   from relay.dead d
+ cross join lateral (select coalesce(d.headers ? 'relay.schedule', false)) scope (is_tick)
  where d.id = any(%(ids)s) and d.dedupe_key is not null
 
 -- name: discard

@@ -36,6 +36,9 @@ select o.id, o.ctid,
             when o.dedupe_key is not null and o.on_duplicate is null
              and (select true from relay.outbox t
                    where t.sink = %(to_sink)s and t.dedupe_key = o.dedupe_key
+                     and (o.headers ? 'relay.schedule'
+                          or t.kind = o.kind and t.prior_tokens is null
+                             and not exists (select from relay.claims c where c.sink = t.sink and t.id = any(c.ids)))
                      and (t.expires_at > greatest(clock_timestamp(), nullif(t.run_at, 'infinity'))) is not false
                    limit 1) then 'duplicate'
             when %(force)s or not %(keeps_order)s or o.key is null or o.run_at < 'infinity' then 'changed'

@@ -43,7 +43,7 @@ select o.ctid::text, o.id, o.dedupe_key is not null, {admin/rerouting/has_route}
 -- name: reroute
 -- Move messages from `sink` to `to_sink` by reinserting them under the same ids. If `to_sink` is null, the trigger routes them. Returns the
 -- ids of the messages that now have a sink.
--- - A message is skipped if its new sink has a pending message with the same dedupe_key.
+-- - A message is skipped if its new sink has a waiting message of its kind with the same dedupe_key.
 -- - A parked message becomes ready. A claim in the new sink applies any hold again.
 -- - The header relay.at becomes a run_at again, because the new broker may not support delays.
 -- - Claim tokens are dropped, because the new sink has no fence records for them.

@@ -77,7 +77,7 @@ begin
     grant execute on function relay.settle_delivered, relay.size_of, relay.returned_after, relay.first_stuck_keys, relay.take_allowance
        to relay_worker;
     grant execute on function relay.take_rows, relay.take_shards, relay.shards_if_running, relay.first_prioritized, relay.weight_of,
-                              relay.cut_by_size, relay.common_length, relay.holds_of, relay.send_limit, relay.read_batch
+                              relay.cut_by_size, relay.common_length, relay.holds_of, relay.send_limit, relay.read_batch, relay.may_claim
        to relay_worker;
     grant execute on function relay.like_of, relay.matches, relay.unclaimed, relay.withdraw, relay.set_run_at, relay.cancel,
                               relay.reschedule, relay.hold_of, relay.publish_with_priority, relay.enqueue_with_priority,

@@ -1,4 +1,17 @@
 -- Messages with a dedupe_key: duplicates, and `on_duplicate`.
+--
+-- By default, a message is dropped only for an earlier message of its kind that is sent after the writer's commit. A relay may claim that
+-- message while the writer's transaction is open, so there are three steps:
+--
+-- 1. At the insert, relay.find_duplicate() decides what the writer is told. Unless the outcome is certain, a duplicate is still inserted.
+-- 2. At the commit, relay.drop_at_commit() deletes the duplicate if it can keep relays from the earlier message without waiting.
+-- 3. At a claim, relay.may_claim() deletes the duplicates that are left, and holds a message back while its duplicate is being sent.
+--
+-- The last step alone enforces the rule, because it sees all commits and claims, whatever the writer's isolation level was. The others keep
+-- duplicates from piling up.
+--
+-- The unique index outbox_dedupe allows one row without on_duplicate for each sink and dedupe_key. So further rows that follow the default
+-- rule have on_duplicate = 'drop'.
 
 create or replace function relay.is_too_late(run_at timestamptz, expires_at timestamptz) returns boolean
 language sql
@@ -9,32 +22,35 @@ create or replace function relay.dedupe_kind(kind text, headers jsonb) returns t
 language sql immutable parallel safe
 return case when headers ->> 'relay.dedupe' = 'kind' then kind end;
 comment on function relay.dedupe_kind is
-  'The kind to which a message''s deduplication is limited, or null if it applies across all kinds.';
+  'The kind to which a message''s on_duplicate or schedule is limited, or null if it applies across all kinds.';
 
--- With deduplication per kind, the unique index cannot serialize concurrent writers, because it does not contain the kind. Instead, each
--- writer inserts and deletes a row of relay.dedupe_locks, which blocks other inserts of that row until the transaction ends. Advisory locks
--- would exhaust the lock table in a transaction with many messages.
-create or replace function relay.has_duplicate(sink text, dedupe_key text, kind text) returns boolean
-language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+-- A message is in doubt if the broker may have it, in which case it may never be sent again. A cancelled job's message has expired, but is
+-- claimed until the job has stopped.
+create or replace function relay.dedupe_state(message relay.outbox) returns text
+language sql
+return case when message.run_at is null and relay.is_claimed(message.sink, message.id) then 'claimed'
+            when relay.is_too_late(message.run_at, message.expires_at) then 'expired'
+            when message.prior_tokens is not null then 'in_doubt'
+            else 'waiting' end;
+comment on function relay.dedupe_state is 'claimed, expired, in_doubt or waiting. Only a waiting message can stand in for a duplicate.';
+
+create or replace function relay.dedupe_position(on_duplicate text, id bigint) returns bigint
+language sql immutable parallel safe
+return case when on_duplicate is null then 0 else id end;
+comment on function relay.dedupe_position is 'The last column of the index outbox_dedupe.';
+
+-- A visible row whose transaction is still in progress must be our own. That includes subtransactions, whose ids follow our id.
+create or replace function relay.is_own_row(row_xmin xid) returns boolean
+language plpgsql set search_path = pg_catalog, pg_temp
 as $$
 declare
-  v_is_live boolean;
-  v_lock tid;
+  v_own constant bigint := pg_current_xact_id()::text::bigint;
+  v_distance constant bigint := (row_xmin::text::bigint - v_own) & 4294967295;
 begin
-  loop
-    -- The message of a cancelled job has expired, but keeps its dedupe_key while the job runs.
-    select bool_or(case when not relay.is_too_late(o.run_at, o.expires_at) then true
-                        when o.headers ? 'relay.cancelled' then relay.is_claimed(o.sink, o.id) else false end) into v_is_live
-      from relay.outbox o where o.sink = $1 and o.dedupe_key = $2 and ($3 is null or o.kind = $3);
-    exit when v_is_live or $3 is null or v_lock is not null or current_setting('transaction_isolation') not like 'read %';
-    insert into relay.dedupe_locks values (hashtextextended($1 || ',' || $2, 0)) returning ctid into v_lock;
-    delete from relay.dedupe_locks where ctid = v_lock;
-  end loop;
-  return v_is_live;
+  return v_distance < 2147483648 and pg_xact_status((v_own + v_distance)::text::xid8) = 'in progress';
 end
 $$;
-comment on function relay.has_duplicate is
-  'True if a pending message has this dedupe_key (and kind, if given), false if only expired messages do, and null if none does.';
+comment on function relay.is_own_row is 'Whether this transaction wrote a visible row. The row must be too young to be frozen.';
 
 -- At SERIALIZABLE, a SELECT takes a predicate lock on an index page, so writers of different keys would conflict. A trial insert takes no
 -- such lock.
@@ -55,47 +71,205 @@ end
 $$;
 comment on function relay.is_key_taken is 'True if the unique index has this dedupe_key. Tested by an insert that is rolled back.';
 
-create or replace function relay.free_key(sink text, dedupe_key text) returns boolean
+-- The result is one of:
+--
+-- - 'certain': the new message can be dropped now.
+-- - 'likely': an earlier message waits, but a relay may claim it before the commit.
+-- - 'taken': the message is no duplicate, but another message has its place in the unique index.
+-- - 'free': the message is no duplicate, and can take that place.
+--
+-- A writer that finds no duplicate inserts and deletes a row of relay.dedupe_locks, which blocks other inserts of that row until the
+-- transaction ends. The unique index cannot serialize writers, because a conflict there would drop a message of another kind. Advisory locks
+-- would exhaust the lock table in a transaction with many messages.
+create or replace function relay.find_duplicate(sink text, written relay.outbox) returns text
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
+#variable_conflict use_variable
 declare
-  v_expired record;
+  v_level constant text := current_setting('transaction_isolation');
+  v_is_used boolean;
+  v_is_certain boolean;
+  v_lock tid;
 begin
-  select o.ctid as place, o.id, o.shard, o.run_at, coalesce(o.headers ? 'relay.cancelled', false) as is_cancelled into v_expired
-    from relay.outbox o
-   where o.sink = $1 and o.dedupe_key = $2 and o.on_duplicate is null and relay.is_too_late(o.run_at, o.expires_at)
-     for update;
-  if not found then
-    return true;
+  loop
+    if v_level = 'serializable' then
+      v_is_used := relay.is_key_taken(sink, written.dedupe_key);
+    else
+      v_is_used := exists (select from relay.outbox o where o.sink = sink and o.dedupe_key = written.dedupe_key);
+    end if;
+    if v_is_used and written.headers ? 'relay.schedule' then
+      -- A tick has no change to pass on. It is skipped during a run too, and schedules that share a dedupe_key exclude each other.
+      select true into v_is_certain from relay.outbox o
+       where o.sink = sink and o.dedupe_key = written.dedupe_key and relay.dedupe_state(o) <> 'expired'
+         and o.kind = coalesce(relay.dedupe_kind(written.kind, written.headers), o.kind)
+       limit 1;
+    elsif v_is_used then
+      -- The writer of a reinserted message has already committed. A message of this transaction cannot be claimed before the commit.
+      select case when written.due_at is not null then true when o.created_at >= now() then relay.is_own_row(o.xmin) else false end
+        into v_is_certain
+        from relay.outbox o
+       where o.sink = sink and o.dedupe_key = written.dedupe_key and o.kind = written.kind and relay.dedupe_state(o) = 'waiting'
+       order by relay.dedupe_position(o.on_duplicate, o.id) desc
+       limit 1;
+    end if;
+    if v_is_certain is not null then
+      return case when v_is_certain then 'certain' else 'likely' end;
+    end if;
+    exit when v_lock is not null;
+    insert into relay.dedupe_locks values (hashtextextended(sink || ',' || written.dedupe_key, 0)) returning ctid into v_lock;
+    delete from relay.dedupe_locks where ctid = v_lock;
+    exit when v_level not like 'read %';  -- A second look would see the same snapshot.
+  end loop;
+  if v_is_used then
+    v_is_used := exists (select from relay.outbox o
+                          where o.sink = sink and o.dedupe_key = written.dedupe_key and relay.dedupe_position(o.on_duplicate, o.id) = 0);
   end if;
-  -- This repeats the steps of relay.unclaimed, which refuses to run above READ COMMITTED. At those levels, we miss a claim that is newer
-  -- than our snapshot. That is safe: the claim's settle only has to wait for this transaction.
-  if v_expired.run_at is null and (select s.shards > 0 from relay.sinks s where s.name = $1) then
-    perform pg_advisory_xact_lock_shared(hashtext('relay shard of ' || $1), v_expired.shard);
-  end if;
-  if relay.is_claimed($1, v_expired.id) then
-    raise no_data_found;
-  end if;
-  -- The index outbox_dedupe allows any number of rows that have on_duplicate.
-  update relay.outbox set on_duplicate = 'keep' where ctid = v_expired.place;
-  return true;
-exception
-  -- The exception releases the locks that this block took, so that no settle has to wait for the caller's transaction.
-  when no_data_found then
-    return v_expired.is_cancelled;
+  return case when v_is_used then 'taken' else 'free' end;
 end
 $$;
-comment on function relay.free_key is
-  'Release the dedupe_key of an expired message. Returns false if that message is claimed. A cancelled job keeps its dedupe_key while '
-  'it runs.';
+comment on function relay.find_duplicate is 'Whether a new message without on_duplicate is a duplicate: certain, likely, taken or free.';
 
--- These rules are not check constraints, because constraints would slow down every insert.
+-- The caller must know that the message `id` is waiting. The later messages are visible, so it is sent after their writers' commits.
+create or replace function relay.drop_later_duplicates(sink text, dedupe_key text, kind text, id bigint) returns boolean
+language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+#variable_conflict use_variable
+declare
+  v_later constant tid[] := array(
+    select o.ctid from relay.outbox o
+     where o.sink = sink and o.dedupe_key = dedupe_key and o.kind = kind and o.id > id and coalesce(o.on_duplicate, 'drop') = 'drop');
+  v_free tid[];
+begin
+  if v_later = '{}' then
+    return true;
+  end if;
+  -- Check for claims before locking any row too, so that no settle has to wait.
+  v_free := relay.unclaimed(v_later, false);
+  v_free := relay.unclaimed(array(select o.ctid from relay.outbox o where o.ctid = any(v_free) for update skip locked), false);
+  perform relay.withdraw(v_free);
+  delete from relay.outbox o where o.ctid = any(v_free);
+  return cardinality(v_free) = cardinality(v_later);
+end
+$$;
+comment on function relay.drop_later_duplicates is 'Delete the later duplicates of a message. False if one is claimed or locked.';
+
+create or replace function relay.drop_at_commit(sink text, dedupe_key text, kind text, id bigint) returns void
+language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+#variable_conflict use_variable
+declare
+  v_sees_claims constant boolean := current_setting('transaction_isolation') like 'read %';
+  v_first record;
+begin
+  select o.ctid as place, o.id, o.run_at into v_first from relay.outbox o
+   where o.sink = sink and o.dedupe_key = dedupe_key and o.kind = kind and o.id < id and relay.dedupe_state(o) = 'waiting'
+   order by relay.dedupe_position(o.on_duplicate, o.id)
+   limit 1;
+  -- An old snapshot may lack the claim of a ready message. Any other message is updated before it can be claimed, which the lock detects.
+  if not found or v_first.run_at is null and not v_sees_claims then
+    return;
+  end if;
+  if coalesce(v_first.run_at <= clock_timestamp(), true) and exists (select from relay.live_relays) then
+    -- The shared locks of a busy key's writers could overlap without end, and keep the relays out.
+    perform from relay.outbox o where o.ctid = v_first.place and o.run_at is not distinct from v_first.run_at for update skip locked;
+  else
+    perform from relay.outbox o where o.ctid = v_first.place and o.run_at is not distinct from v_first.run_at for share skip locked;
+  end if;
+  if not found then
+    return;
+  end if;
+  if v_first.run_at is null and relay.unclaimed(array[v_first.place], false) = '{}' then
+    return;
+  end if;
+  delete from relay.outbox o where o.sink = sink and o.dedupe_key = dedupe_key and relay.dedupe_position(o.on_duplicate, o.id) = id
+     and o.on_duplicate = 'drop';
+  if v_sees_claims then
+    perform relay.drop_later_duplicates(sink, dedupe_key, kind, v_first.id);
+  end if;
+end
+$$;
+comment on function relay.drop_at_commit is 'Delete a new duplicate, if an earlier message can be locked against claims until the commit.';
+
+-- The claim functions call this for each ready message that has a dedupe_key. It runs as the owner, so a relay's role needs no privileges
+-- on the functions that it calls.
+--
+-- A message that must wait is scheduled for a little later, because workers do not return to a ready message that they have passed. That
+-- would let later messages of its key overtake it. So a message that its key orders never waits here.
+create or replace function relay.may_claim(sink text, dedupe_key text, id bigint) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+#variable_conflict use_variable
+declare
+  v_message record;
+  v_state text;
+  v_is_ordered boolean;
+  v_must_wait boolean;
+begin
+  select o.ctid as place, o.kind, o.key is not null as has_key, coalesce(o.on_duplicate, 'drop') = 'drop' as is_default,
+         exists (select from relay.outbox t
+                  where t.sink = sink and t.dedupe_key = dedupe_key and t.kind = o.kind and t.id <> id) as has_duplicates
+    into v_message
+    from relay.outbox o
+   where o.sink = sink and o.dedupe_key = dedupe_key and relay.dedupe_position(o.on_duplicate, o.id) in (0, id) and o.id = id;
+  if not found then
+    return false;  -- It was deleted after the caller's snapshot, usually by an earlier call.
+  elsif not v_message.has_duplicates then
+    return true;
+  end if;
+
+  v_is_ordered := v_message.has_key and exists (select from relay.sinks s where s.name = sink and s.shards > 0);
+  perform from relay.outbox o where o.ctid = v_message.place for update skip locked;
+  if not found then
+    return v_is_ordered;
+  end if;
+  select relay.dedupe_state(o) into v_state from relay.outbox o where o.ctid = v_message.place;
+  if v_state in ('claimed', 'expired') then
+    return true;  -- The caller skips a claimed message, and an expired one is not sent.
+  end if;
+
+  -- A claim of the earlier message that is not visible yet commits after this message's writer did, so it needs no lock.
+  if v_message.is_default and exists (select from relay.outbox o
+                                       where o.sink = sink and o.dedupe_key = dedupe_key and o.kind = v_message.kind and o.id < id
+                                         and relay.dedupe_state(o) = 'waiting') then
+    perform relay.withdraw(array[v_message.place]);
+    delete from relay.outbox o where o.ctid = v_message.place;
+    return false;
+  end if;
+  v_must_wait := v_state = 'waiting' and not relay.drop_later_duplicates(sink, dedupe_key, v_message.kind, id);
+  if v_is_ordered then
+    return true;
+  end if;
+
+  -- Any number of messages with on_duplicate may be pending, and taking turns is slow. So those do it only if they run as jobs.
+  if not v_must_wait
+     and (v_message.is_default or exists (select from relay.relays r where starts_with(r.sinks -> sink ->> 'destination', 'local '))) then
+    -- An earlier message goes first, unless its writer has scheduled it for later.
+    v_must_wait := exists (
+      select from relay.outbox o
+       where o.sink = sink and o.dedupe_key = dedupe_key and o.kind = v_message.kind and o.id <> id
+         and case relay.dedupe_state(o) when 'claimed' then true when 'expired' then false
+                  else o.id < id and (o.run_at is null or num_nonnulls(o.due_at, o.last_error) > 0) end);
+  end if;
+  if v_must_wait then
+    update relay.outbox o
+       set run_at = clock_timestamp() + least(greatest((clock_timestamp() - o.created_at) / 10, '50 ms'), '5 s'),
+           due_at = coalesce(o.due_at, o.created_at), destination = null
+     where o.ctid = v_message.place;
+  end if;
+  return not v_must_wait;
+end
+$$;
+comment on function relay.may_claim is
+  'Whether a ready message with a dedupe_key may be claimed. Deletes duplicates, and postpones the message while one is being sent.';
+
+-- These rules are not check constraints, because constraints would slow down every insert. 'drop' is accepted, so that pending messages
+-- can be copied to another database.
 create or replace function relay.check_on_duplicate(written relay.outbox) returns void
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
 declare
   v_wrong constant text := case
-    when written.on_duplicate not in ('keep', 'replace', 'debounce')
+    when written.on_duplicate not in ('keep', 'replace', 'debounce', 'drop')
     then format('on_duplicate: expected keep, replace or debounce, got %L', left(written.on_duplicate, 100))
     when written.on_duplicate is distinct from 'debounce' and written.max_wait is not null
     then 'max_wait: expected it with on_duplicate = debounce only, got it without'
@@ -132,16 +306,28 @@ comment on function relay.may_merge is 'Whether on_duplicate of a new message ap
 -- This deferred trigger merges duplicates when the writer commits. Its locks are therefore brief, and the surviving message can only be
 -- claimed after that commit. If the existing message is claimed, locked or in doubt, both messages are delivered.
 --
--- The function avoids exception blocks. Each merge would use a subtransaction, and more than 64 of those slow down every session.
+-- At READ COMMITTED, the function avoids exception blocks. Each merge would use a subtransaction, and more than 64 of those slow down
+-- every session.
 create or replace function relay.coalesce_duplicates() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 declare
+  v_sees_claims constant boolean := current_setting('transaction_isolation') like 'read %';
   v_new tid;
   v_old tid[];
   v_first tid;
 begin
-  if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
+  if new.on_duplicate = 'drop' and v_sees_claims then
+    perform relay.drop_at_commit(new.sink, new.dedupe_key, new.kind, new.id);
+  elsif new.on_duplicate = 'drop' then
+    begin
+      perform relay.drop_at_commit(new.sink, new.dedupe_key, new.kind, new.id);
+    exception
+      when serialization_failure then
+        null;  -- The earlier message has changed since the snapshot, so a claim decides.
+    end;
+  end if;
+  if new.on_duplicate = 'drop' or not v_sees_claims then
     return null;
   end if;
   select o.ctid into v_new from relay.outbox o where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id = new.id;

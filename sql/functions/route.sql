@@ -227,11 +227,8 @@ $$;
 -- 1. Send the notification that relay.route() requested.
 -- 2. Drop the sinks in which the message is a duplicate.
 -- 3. Keep this row for the first remaining sink, and insert copies for the others.
--- 4. Avoid a conflict in the unique index with a message that is not a real duplicate, because it has expired or has another kind.
+-- 4. Avoid a conflict in the unique index with a message that is no duplicate, for example because it is claimed or has another kind.
 -- 5. Adjust run_at: limit a debounce to max_wait, and make the message ready if it is due or if the broker will do the waiting.
---
--- At SERIALIZABLE, step 2 is left to the unique index. A lookup would take a predicate lock on a whole index page, so writers of different
--- keys would conflict.
 --
 -- Sequential scans are disabled because a session keeps the plans that it made while the outbox was empty. That setting inflates the
 -- estimated cost of reading small tables, which would trigger JIT compilation, so JIT is disabled too.
@@ -246,8 +243,8 @@ declare
   v_sink text;
   v_strict boolean;
   v_is_fair boolean;
-  v_duplicate boolean;
-  v_any_expired boolean := false;
+  v_duplicate text;
+  v_taken text[] := '{}';
 begin
   -- relay.route() requests a notification through this otherwise unused column, because writers may not update the budget themselves.
   if new.claim_token = '00000000-0000-0000-0000-000000000000' then
@@ -269,13 +266,16 @@ begin
       raise exception using errcode = 'check_violation',
         message = format('sink: expected each sink once, got %L', left(new.sink, 100));
     end if;
-    if new.dedupe_key is not null and new.on_duplicate is null and v_level <> 'serializable' then
-      v_duplicate := relay.has_duplicate(v_sink, new.dedupe_key, relay.dedupe_kind(new.kind, new.headers));
-      -- A plain insert of a duplicate does nothing, as "on conflict do nothing" would.
-      continue when v_duplicate;
-      v_any_expired := v_any_expired or v_duplicate is not null;
+    if new.dedupe_key is not null and new.on_duplicate is null then
+      v_duplicate := relay.find_duplicate(v_sink, new);
+      if v_duplicate = 'likely' then
+        v_kept := v_kept || v_sink;
+      elsif v_duplicate = 'taken' then
+        v_taken := v_taken || v_sink;
+      end if;
+      -- A plain insert of a duplicate reports no row, as "on conflict do nothing" would.
+      continue when v_duplicate in ('certain', 'likely');
     elsif new.on_duplicate = 'keep' and new.due_at is null and new.copies is null and v_level like 'read %' then
-      -- The writer sees a duplicate, but a copy is still inserted, because the existing message may be claimed before this commit.
       if exists (select from relay.outbox o
                   where o.sink = v_sink and o.dedupe_key = new.dedupe_key and relay.may_merge(o, new)) then
         v_kept := v_kept || v_sink;
@@ -284,12 +284,14 @@ begin
     end if;
     v_sinks := v_sinks || v_sink;
   end loop;
+  -- In v_kept, the writer sees a duplicate. A copy is still inserted, because the existing message may be claimed before this commit.
   foreach v_sink in array v_sinks[2:] || v_kept loop
     new.copies := cardinality(v_sinks || v_kept);
     insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, max_attempts, dedupe_key,
                               created_at, expires_at, on_duplicate, max_wait, copies, priority)
     values (v_sink, new.kind, new.key, new.payload, new.body, new.headers, new.message_id, new.run_at, new.max_attempts,
-            new.dedupe_key, new.created_at, new.expires_at, new.on_duplicate, new.max_wait, new.copies, new.priority)
+            new.dedupe_key, new.created_at, new.expires_at, coalesce(new.on_duplicate, case when v_sink = any(v_kept) then 'drop' end),
+            new.max_wait, new.copies, new.priority)
     on conflict do nothing;
   end loop;
   if v_sinks = '{}' and new.sink <> '' then
@@ -310,25 +312,8 @@ begin
       new.id := nextval('relay.outbox_id_seq');
     end if;
   end if;
-  if v_level = 'serializable' and new.dedupe_key is not null and new.on_duplicate is null then
-    v_any_expired := relay.is_key_taken(new.sink, new.dedupe_key);
-  end if;
-  if v_any_expired then
-    if not relay.free_key(new.sink, new.dedupe_key) then
-      -- The expired message is claimed and must not be changed. Setting on_duplicate exempts the new row from the unique index.
-      new.on_duplicate := 'keep';
-    end if;
-  end if;
-  if new.dedupe_key is not null and new.on_duplicate is null and (v_level <> 'serializable' or v_any_expired)
-     and relay.dedupe_kind(new.kind, new.headers) is not null then
-    -- The new row also needs that exemption if deduplication is per kind, and a message of another kind has the dedupe_key.
-    if exists (select from relay.outbox o
-                where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.on_duplicate is null and o.kind <> new.kind) then
-      if v_level = 'serializable' and relay.has_duplicate(new.sink, new.dedupe_key, new.kind) then
-        return null;
-      end if;
-      new.on_duplicate := 'keep';
-    end if;
+  if new.sink = any(v_taken) then
+    new.on_duplicate := 'drop';
   end if;
   if new.on_duplicate = 'debounce' and new.run_at is not null then
     -- max_wait counts from the earliest message that the new message replaces.
@@ -341,7 +326,7 @@ begin
   end if;
   if new.run_at <= clock_timestamp() then
     new.run_at := null;
-  elsif new.run_at < coalesce(new.expires_at, 'infinity') and new.on_duplicate is null and exists (
+  elsif new.run_at < coalesce(new.expires_at, 'infinity') and coalesce(new.on_duplicate, 'drop') = 'drop' and exists (
           select from relay.sinks s
            where s.name = new.sink and new.run_at <= clock_timestamp() + make_interval(secs => s.hand_over)) then
     new.headers := coalesce(new.headers, '{}') || jsonb_build_object('relay.at', extract(epoch from new.run_at));

@@ -1,9 +1,9 @@
 -- The functions that claim messages: relay.take_rows for an unordered sink, and relay.take_shards for an ordered one. Their helper
 -- functions come first.
 --
--- A claim is one row of relay.claims, and changes no message. Each statement of a function takes a new snapshot, so one call can settle a
--- batch and claim the next. The functions run with the caller's privileges. They set their own planner settings, because a pooler would
--- drop the settings of a session.
+-- A claim is one row of relay.claims, and changes no message, except for duplicates (see dedupe.sql). Each statement of a function takes a
+-- new snapshot, so one call can settle a batch and claim the next. The functions run with the caller's privileges. They set their own
+-- planner settings, because a pooler would drop the settings of a session.
 --
 -- The result has the messages, and then one row that has only the JSON column `facts`. The times in it are floats, so the functions set
 -- extra_float_digits to keep them from being rounded.
@@ -189,6 +189,7 @@ begin
          cross join lateral (select r.ctid from relay.outbox r
                               where r.ctid = wanted.ctid and case when r.run_at is null then r.sink = sink and r.shard = 0 end
                                 and r.id not in (select unnest(v_claimed))
+                                and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
                                 for update skip locked) o
          limit max_messages);
     elsif returned_after < after then
@@ -196,6 +197,7 @@ begin
         select r.ctid from relay.outbox r
          where r.sink = sink and r.shard = 0 and r.run_at is null and r.due_at is not null and r.id > returned_after and r.id <= after
            and r.id not in (select unnest(v_claimed))
+           and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
          order by r.id
          limit max_messages
            for update skip locked);
@@ -204,6 +206,7 @@ begin
       v_ctids := v_ctids || array(
         select r.ctid from relay.outbox r
          where r.sink = sink and r.shard = 0 and r.run_at is null and r.id >= v_first and r.id not in (select unnest(v_claimed))
+           and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
          order by r.id
          limit max_messages - cardinality(v_ctids)
            for update skip locked);
@@ -377,6 +380,7 @@ begin
                  and not only_max_ids and (table returned) < slice.watermark
                  and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id = any(skip_ids)))
                  and (max_id_by_key is null or r.id <= (max_id_by_key ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
+                 and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
                order by r.id
                limit v_each)
              union all
@@ -385,6 +389,7 @@ begin
                where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.id > slice.watermark and r.id <= slice.max_id
                  and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id = any(skip_ids)))
                  and (max_id_by_key is null or r.id <= (max_id_by_key ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
+                 and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
                order by r.id
                limit v_each)
              order by id

@@ -51,7 +51,7 @@ begin
 end
 $$;
 comment on function relay.enqueue is
-  'Write a job in the caller''s transaction. Returns its message_id, or null if a pending message has the same dedupe_key.';
+  'Write a job in the caller''s transaction. Returns its message_id, or null if a waiting job of its kind has its dedupe_key.';
 
 -- The variants with a priority have their own names, because an overload would make "grant execute on function relay.publish" ambiguous.
 create or replace function relay.publish_with_priority(kind text, payload json, priority text, key text default null,

@@ -1,6 +1,36 @@
 -- Safe defaults of delivery.
 
+comment on column relay.outbox.dedupe_key is
+  'Deduplication key. By default, a message is dropped if one of its kind with this value waits in its sink. See on_duplicate.';
+comment on column relay.outbox.on_duplicate is
+  'How the message is merged with pending messages that have its dedupe_key: keep, replace or debounce. drop means the same as null.';
+
 -- The functions are installed here.
+
+-- An upgrade from an early schema lacks these functions. The lower level of messages hides the notices about that.
+do $drops$
+declare
+  v_client_min_messages constant text := current_setting('client_min_messages');
+begin
+  perform set_config('client_min_messages', 'warning', true);
+  drop function if exists relay.has_duplicate, relay.free_key;
+  perform set_config('client_min_messages', v_client_min_messages, true);
+end
+$drops$;
+
+-- Every claim now needs this privilege. A relay's role with individual grants keeps working.
+do $relays$
+declare
+  v_role regrole;
+begin
+  for v_role in
+    select g.grantee from pg_class c cross join aclexplode(c.relacl) g
+     where c.oid = 'relay.claims'::regclass and g.privilege_type = 'DELETE' and g.grantee not in (0, c.relowner)
+  loop
+    execute format('grant execute on function relay.may_claim to %s', v_role);
+  end loop;
+end
+$relays$;
 
 create table relay.ended_sessions (
   digest     bytea primary key,

@@ -57,7 +57,7 @@ select m.kind, m.key, m.payload::pg_catalog.json, m.body, m.headers::pg_catalog.
     as m(kind, key, payload, body, headers, message_id, run_at, delay, max_attempts, sink, expires_at, lifetime, priority)
 
 -- name: enqueue_messages
--- Returns a row for each message, in order: its message_id, or null if a live message has its dedupe_key.
+-- Returns a row for each message, in order: its message_id, or null for a duplicate.
 select relay.enqueue(
          kind => m.kind, args => m.payload::pg_catalog.json,
          run_at => coalesce(m.run_at::pg_catalog.timestamptz,

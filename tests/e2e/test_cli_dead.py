@@ -147,6 +147,7 @@ def test_a_discarded_message_leaves_its_key_blocked_and_that_is_said(relay: Comm
 def test_a_message_whose_duplicate_lives_stays_dead(relay: Command, conn: Connection) -> None:
     bury(conn, 10)
     conn.execute("update relay.dead set dedupe_key = 'd' || id, sink = 'emails' where id in (4, 5, 6, 7)")
+    conn.execute("update relay.dead set kind = 'x', prior_tokens = null where dedupe_key is not null")
     conn.execute("update relay.dead set dedupe_key = 'd6' where id = 7")
     conn.execute(
         "insert into relay.outbox (sink, kind, payload, dedupe_key) "

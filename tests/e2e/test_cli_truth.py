@@ -160,9 +160,11 @@ def test_a_message_id_with_copies_in_two_sinks(relay, conn):
 
 @pytest.mark.long
 def test_a_dry_run_says_what_would_stay(relay, conn):
-    relay("enqueue", "SendMail", "--dedupe-key", "taken")
+    relay("enqueue", "SendMail", "--dedupe-key", "in doubt")
     conn.execute("update relay.outbox set prior_tokens = array[gen_random_uuid()]")
+    relay("enqueue", "SendMail", "--dedupe-key", "taken")
     bury_and_skip_ids(conn, 5)
+    conn.execute("update relay.dead set kind = 'SendMail', prior_tokens = null")
     conn.execute("update relay.dead set dedupe_key = (array['taken', 'twice', 'taken', 'twice'])[id], id = id + 10")
     assert relay("messages", "cancel", "1", "--dry-run").startswith("would cancel 0 messages\n1 message would not be")
     assert relay("dead", "requeue", "--all", "--dry-run").startswith("would requeue 3 messages\n2 messages would stay")

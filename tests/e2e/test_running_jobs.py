@@ -97,7 +97,8 @@ def test_a_cancelled_job_does_not_run_again_if_its_relay_dies_first(outbox, cli,
 @pytest.mark.parametrize("keys", [{"order": "key", "workers": 2}, {}], ids=["ordered", "unordered"])
 def test_a_cancelled_job_keeps_its_keys_until_it_has_ended(request, outbox, cli, keys):
     shop = Shop(outbox, new_broker(request, "table"), cleanup_timeout="200ms", **keys)
-    tick = """insert into relay.outbox (kind, dedupe_key, payload) values ('a', 'report', '{"n": 2}') returning id"""
+    tick = """insert into relay.outbox (kind, dedupe_key, payload, headers)
+              values ('a', 'report', '{"n": 2}', '{"relay.schedule": "report"}') returning id"""
     with outbox.relay() as relay:
         with shop.gate("gate"):
             shop.write({"n": 0, "gate": "gate"}, key="a", dedupe_key="report")

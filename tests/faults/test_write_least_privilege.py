@@ -79,7 +79,7 @@ def test_whoever_may_insert_can_write_everything(owner: Connection, writer: str,
         assert enqueue(conn, "job", [1], dedupe_key="d") is None
         publish_many(conn, [Event(kind="many", payload=1), Event(kind="many", payload=2)])
         later = timedelta(hours=1)
-        assert enqueue_many(conn, [("later", 1, later), ("later", 2, later, None, "d")])[1] is None
+        assert enqueue_many(conn, [("later", 1, later), ("job", 2, later, None, "d")])[1] is None
         conn.execute("insert into relay.outbox (kind, payload, run_at) values ('plain', '1', now() + interval '1h')")
         conn.execute("select relay.publish('function', '1'), relay.enqueue('function', '[]', dedupe_key => 'e')")
         with conn.cursor().copy("copy relay.outbox (kind, payload) from stdin") as copy:

@@ -56,6 +56,7 @@ CORE = (
     *_files("integration/process", "delivery lease_margin"),
     *_files("integration/write", "routing"),
     "integration/celery/test_unbound.py::test_a_task_shares_the_fate_of_its_session",
+    "integration/messages/test_duplicates.py::test_a_change_during_a_job_gets_one_more_run_after_it",
     "integration/database/test_versions.py::test_each_function_has_one_copy",
     "integration/database/test_versions.py::test_an_upgrade_waits_until_the_old_relays_have_stopped",
     "integration/database/test_versions.py::test_a_script_refuses_another_version",

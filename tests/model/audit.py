@@ -14,7 +14,7 @@ import psycopg
 INSTALL = """
 create table public.model_audit (
   at bigint generated always as identity, what text, id bigint, sink text, number bigint, key text, dedupe_key text,
-  later boolean, xact xid8 default pg_current_xact_id()
+  later boolean, kind text, xact xid8 default pg_current_xact_id(), snapshot pg_snapshot default pg_current_snapshot()
 );
 create table public.model_enqueued (
   number bigint, kind text, dedupe_key text, before pg_snapshot, answer uuid, after pg_snapshot,
@@ -26,10 +26,16 @@ create function public.model_audit() returns trigger language plpgsql security d
 set search_path = pg_catalog, pg_temp as $$
 declare
   v_row constant jsonb := to_jsonb(case when tg_op = 'DELETE' then old else new end);
+  v_what text := tg_argv[0];
+  v_callers text;
 begin
-  insert into public.model_audit (what, id, sink, number, key, dedupe_key, later)
-  values (tg_argv[0], (v_row ->> 'id')::bigint, v_row ->> 'sink', (v_row -> 'payload' ->> 0)::bigint, v_row ->> 'key',
-          v_row ->> 'dedupe_key', v_row ->> 'run_at' is not null);
+  if tg_op = 'DELETE' then
+    get diagnostics v_callers = pg_context;
+    v_what := case when v_callers ~ 'drop_at_commit|may_claim' then 'dropped' else v_what end;
+  end if;
+  insert into public.model_audit (what, id, sink, number, key, dedupe_key, later, kind)
+  values (v_what, (v_row ->> 'id')::bigint, v_row ->> 'sink', (v_row -> 'payload' ->> 0)::bigint, v_row ->> 'key',
+          v_row ->> 'dedupe_key', v_row ->> 'run_at' is not null, v_row ->> 'kind');
   return null;
 end
 $$;
@@ -54,7 +60,7 @@ create trigger model_tick before insert on relay.outbox for each row when (new.p
 READ = """
 select what, id, sink, number, later, (extract(epoch from pg_xact_commit_timestamp(xact::xid)) * 1000000)::bigint
   from public.model_audit
- where what = 'dead' or what = 'live' and coalesce(dedupe_key, '') not like 'consumed:%' order by at
+ where what in ('dead', 'dropped') or what = 'live' and coalesce(dedupe_key, '') not like 'consumed:%' order by at
 """
 """What a consumer stores is no new message."""
 
@@ -69,6 +75,8 @@ class Committed:
     """When the transactions that wrote them committed, in microseconds, by number."""
     died: set[int] = field(default_factory=set)
     """Numbers of those that were dead at some time."""
+    dropped: set[int] = field(default_factory=set)
+    """Numbers of those that were deleted as duplicates. `duplicates.py` checks that this was right."""
     unordered: set[int] = field(default_factory=set)
     """Numbers of those that have no place in the order: scheduled, or routed later than written."""
 
@@ -90,6 +98,8 @@ def read(url: str, consumers: Mapping[str, str]) -> dict[str, Committed]:
             of = found[consumers.get(sink, sink)]
             if what == "dead":
                 of.died.add(number)
+            elif what == "dropped":
+                of.dropped.add(number)
             else:
                 of.ids.setdefault(number, id)
                 of.times.setdefault(number, time)

@@ -94,7 +94,7 @@ def _check_sink(world: World, sink: Destination, committed: Committed, changed: 
             yield Violation(invariant, sink.name, tuple(what))
 
     excused = left | world.discarded(sink.name, committed.died) | changed.excused(sink.name) | changed.excused(entry)
-    yield from found("lost", committed.ids.keys() - copies.keys() - excused)
+    yield from found("lost", committed.ids.keys() - copies.keys() - excused - committed.dropped)
     # A FIFO queue drops second copies, but cannot be asked about a first one.
     fenced = sink.exact and not sink.name.startswith("sqs")
     for invariant, numbers in changed.wrong(entry, copies, committed.died, fenced=fenced):

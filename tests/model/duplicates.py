@@ -1,4 +1,4 @@
-"""What is promised of a dedupe_key: at most one live message of a sink has it, and nothing else keeps one out.
+"""What is promised of a dedupe_key: a message is dropped only for one of its kind that outlasts the writer's commit.
 
 Transactions say what they could see (`pg_snapshot`), so that no clock is needed to tell who was live when.
 """
@@ -14,7 +14,7 @@ import psycopg
 
 UNROUTED = "unrouted"
 LIVES = """
-select what, sink, dedupe_key, id, number, xact::text::bigint from public.model_audit
+select what, sink, kind, dedupe_key, id, number, xact::text::bigint, snapshot::text from public.model_audit
  where dedupe_key like 'job-%' and what <> 'dead' order by at
 """
 ANSWERS = """
@@ -48,6 +48,12 @@ class Life:
     number: int
     began: int
     ended: int | None = None
+    ended_in: Snapshot | None = None
+    is_dropped: bool = False
+
+    def outlasts(self, transaction: int) -> bool:
+        """Whether it was still there after that transaction's commit."""
+        return not self.is_dropped and (self.ended_in is None or self.ended_in.shows(transaction))
 
     def was_seen(self, answer: Answer) -> bool:
         """Whether that transaction may have met it."""
@@ -69,8 +75,8 @@ class Answer(NamedTuple):
     transaction: int
 
 
-Lives = dict[tuple[str, str], list[Life]]
-"""By sink and dedupe_key, in the order in which they began."""
+Lives = dict[tuple[str, str, str], list[Life]]
+"""By sink, kind and dedupe_key, in the order in which they began."""
 
 
 def wrong(url: str, sinks: Mapping[str, str]) -> Iterator[str]:
@@ -90,32 +96,27 @@ def wrong(url: str, sinks: Mapping[str, str]) -> Iterator[str]:
 
 
 def _live(rows: Iterable[tuple[Any, ...]], lives: Lives) -> Iterator[str]:
-    """Go through what was written and what left, in its order. Who inserts a key that is live waits for the end of
-    that life, so no two of them mix."""
-    for what, sink, dedupe_key, id, number, transaction in rows:
-        of = lives[sink, dedupe_key]
-        live = of[-1] if of and of[-1].ended is None else None
+    """Go through what was written and what left, in its order."""
+    for what, sink, kind, dedupe_key, id, number, transaction, snapshot in rows:
+        of = lives[sink, kind, dedupe_key]
         if what == "live":
-            if live:
-                yield f"{sink} {dedupe_key}: {number} (id {id}) is written while {live.number} (id {live.id}) is live"
             of.append(Life(id, number, transaction))
-        elif live is None or live.id != id:
-            yield f"{sink} {dedupe_key}: {number} (id {id}) is gone, but live is {live}"
+        elif live := next((life for life in reversed(of) if life.id == id and life.ended is None), None):
+            live.ended, live.ended_in, live.is_dropped = transaction, Snapshot(snapshot), what == "dropped"
         else:
-            live.ended = transaction
+            yield f"{sink} {dedupe_key}: {number} (id {id}) is gone, but was not live"
 
 
 def _judge(answer: Answer, targets: list[set[str]], lives: Lives) -> Iterator[str]:
-    """Each target got the message, or had another one: one of the sinks that it may be."""
+    """Each target had the message or another one after the commit: one of the sinks that it may be."""
     written = met = False
     for target in targets:
-        there = [life for sink in target for life in lives[sink, answer.dedupe_key]]
-        got = any(life.number == answer.number for life in there)
-        had = any(life.number != answer.number and life.was_seen(answer) for life in there)
-        written, met = written or got, met or had
-        if not got and not had:
+        there = [life for sink in target for life in lives[sink, answer.kind, answer.dedupe_key]]
+        written = written or any(life.number == answer.number for life in there)
+        met = met or any(life.number != answer.number and life.was_seen(answer) for life in there)
+        if not any(life.outlasts(answer.transaction) for life in there):
             names = " or ".join(sorted(target))
-            yield f"{answer.number} {answer.dedupe_key}: neither was it written to {names} nor was another one live"
+            yield f"{answer.number} {answer.dedupe_key}: {names} had neither it nor another one after the commit"
     if answer.refused and not met:
         yield f"{answer.number} {answer.dedupe_key}: it was refused, and no other one was live"
     if not answer.refused and not written:

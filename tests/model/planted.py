@@ -122,9 +122,9 @@ PLANTS: Mapping[str, Plant] = {
         [
             (
                 DEDUPE,
-                "from relay.outbox o where o.sink = $1 and o.dedupe_key = $2 and ($3",
-                "from (select *, null::timestamptz as run_at from relay.dead) o"
-                " where o.sink = $1 and o.dedupe_key = $2 and ($3",
+                "    exit when v_lock is not null;\n",
+                "    if exists (select from relay.dead d where d.sink = sink and d.dedupe_key = written.dedupe_key)"
+                " then return 'certain'; end if;\n    exit when v_lock is not null;\n",
             )
         ],
         frozenset({"duplicates"}),

@@ -57,7 +57,7 @@ create trigger model_waiting after insert on relay.dead for each row when (new.e
 LEFT = "select how, sink, number from public.model_left"
 COALESCING = """
 select sink, number, on_duplicate <> 'keep' and number = max(number) over (partition by sink, dedupe_key)
-  from public.model_written where on_duplicate is not null
+  from public.model_written where on_duplicate <> 'drop'
 """
 EXPIRED_AT_COMMIT = """
 select w.sink, w.number from public.model_written w where w.expires_at < pg_xact_commit_timestamp(w.xact::xid)

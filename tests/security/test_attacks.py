@@ -210,6 +210,4 @@ def test_a_writer_learns_nothing_of_others_messages(world: World) -> None:
         assert conn.execute("select count(*) from pg_stats where schemaname = 'relay'").fetchone() == (0,)
         assert conn.execute(insert).rowcount == 0
         conn.execute("set default_transaction_isolation = serializable")
-        with pytest.raises(errors.UniqueViolation) as caught:
-            conn.execute(insert)
-        assert "secret" not in str(caught.value)
+        assert conn.execute(insert).rowcount == 0

@@ -162,7 +162,7 @@ def test_a_writer_with_such_a_path_runs_none_of_it(decoys: World, role: str, pat
         assert cancel(conn, "i")
         with conn.cursor().copy("copy relay.outbox (kind, payload, key) from stdin") as copy:
             copy.write_row(("x", "1", "k"))
-    assert decoys.rows("select count(*) from relay.outbox") == [(21,)]
+    assert decoys.rows("select count(*) from relay.outbox") == [(22,)]
 
 
 @every_postgres

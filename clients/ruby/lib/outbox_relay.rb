@@ -44,7 +44,7 @@ module OutboxRelay
     # @param payload [#as_json, String] a String is JSON text, and is delivered byte for byte
     # @param fields [Hash] key, headers, message_id, sink, dedupe_key, on_duplicate, max_wait, max_attempts, run_at,
     #   expires_at, priority
-    # @return [String, nil] the message_id; nil if a live message has the same dedupe_key
+    # @return [String, nil] the message_id; nil if a waiting message of its kind has the same dedupe_key
     # @raise [InvalidMessage, SchemaMismatch, UsageError]
     def publish(kind, payload, **fields)
       raise UsageError, "an event needs the outbox, but OutboxRelay.enabled is false" unless enabled

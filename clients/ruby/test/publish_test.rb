@@ -70,7 +70,7 @@ class PublishTest < OutboxTest
 
   def test_duplicate_returns_nil
     refute_nil OutboxRelay.publish("a", {}, dedupe_key: "once")
-    assert_nil OutboxRelay.publish("b", {}, dedupe_key: "once")
+    assert_nil OutboxRelay.publish("a", {}, dedupe_key: "once")
     assert_equal ["a"], kinds
   end
 

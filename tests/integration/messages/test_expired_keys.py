@@ -61,7 +61,8 @@ def test_each_sink_has_its_own_key(desk, level):
     desk.sink.sql("update relay.outbox set expires_at = now() where sink <> 'third'")
     with connect(desk, level) as conn:
         new = publish(conn, "code", b"bytes", dedupe_key="login", sink="main,other,third")
-    sinks = desk.sink.sql("select sink from relay.outbox where message_id = %s order by 1", new)
+    claimable = "select sink from relay.outbox where message_id = %s and relay.may_claim(sink, dedupe_key, id)"
+    sinks = desk.sink.sql(f"{claimable} order by 1", new)
     assert sinks == [("main",), ("other",)]
 
 

@@ -1,4 +1,4 @@
-"""While a message with a dedupe_key is live, a second one for the same sink does nothing, and says so."""
+"""While a message with a dedupe_key waits, a second one of its kind and sink does nothing, and says so."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_plain_insert_of_a_duplicate_inserts_nothing(conn: Connection) -> None
 
 
 def test_a_duplicate_is_one_of_a_sink(conn: Connection) -> None:
-    assert isinstance(value(conn, ENQUEUE), UUID)
+    assert value(conn, "select relay.enqueue('both', '[1]', dedupe_key => 'd', sink => 'emails')")
     both = value(conn, "select relay.enqueue('both', '[2]', dedupe_key => 'd')")
     assert isinstance(both, UUID)
     assert written(conn, "sink, payload::text") == [("emails", "[1]"), ("audit", "[2]")]
@@ -125,9 +125,9 @@ def test_a_serializable_writer_s_duplicate_is_none_the_less_found(conn: Connecti
         writer.commit()
         assert value(writer, ENQUEUE) is None
         assert writer.execute(INSERT.format("'Send'", "d").encode()).rowcount == 0
-        with pytest.raises(psycopg.errors.UniqueViolation), writer.transaction():
-            writer.execute("insert into relay.outbox (kind, payload, dedupe_key) values ('Send', '1', 'd')")
-    assert len(written(conn, "id")) == 1
+        plain = "insert into relay.outbox (kind, payload, dedupe_key) values ('Send', '1', 'd')"
+        assert writer.execute(plain).rowcount == 0
+    assert written(conn, "on_duplicate") == [(None,), ("drop",)], "a claim drops the transaction's one copy"
 
 
 @pytest.mark.parametrize("level", [psycopg.IsolationLevel.REPEATABLE_READ, psycopg.IsolationLevel.SERIALIZABLE])

@@ -48,8 +48,8 @@ def written(conn):
         ("read committed", {"priority": "high"}),
         ("read committed", {"sink": "jobs,audit"}),
         ("read committed", {"on_duplicate": "keep"}),
-        ("repeatable read", {}),
-        ("serializable", {}),
+        ("repeatable read", {"run_at": timedelta(hours=1)}),
+        ("serializable", {"run_at": timedelta(hours=1)}),
     ],
 )
 def test_two_jobs_with_one_key_both_wait_and_each_only_once(conn, level, options):
@@ -80,16 +80,14 @@ def test_a_replacement_replaces_only_its_own_job_and_brings_its_types(conn):
         assert found.fetchall() == [(header,)]
 
 
-def test_other_writers_share_a_key_between_kinds_and_meet_a_job_s_messages(conn):
-    """A schedule, SQL and an earlier release write as `relay.enqueue` does."""
-
+def test_other_writers_meet_a_job_s_messages(conn):
     def plain(kind):
         return relay.enqueue(conn, kind, {"number": 1}, dedupe_key="42", require_transaction=False)
 
     assert plain("pack_order")
-    assert (plain("bill_order"), PACK.enqueue(conn, 3), bool(BILL.enqueue(conn, 2))) == (None, None, True)
+    assert (PACK.enqueue(conn, 3), bool(BILL.enqueue(conn, 2))) == (None, True)
     conn.execute("delete from relay.outbox where kind = 'pack_order'")
-    assert (plain("bill_order"), plain("other")) == (None, None)
+    assert (plain("bill_order"), bool(plain("other"))) == (None, True)
 
 
 @pytest.mark.parametrize(("second", "is_written"), [(BILL, True), (PACK, False)])

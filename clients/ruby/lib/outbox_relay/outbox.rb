@@ -3,6 +3,13 @@
 module OutboxRelay
   # The statements that the gem runs. Names say pg_catalog because they run with the application's search_path.
   module Outbox
+    # The condition that the row `o` is a duplicate which a commit or a relay's claim would drop.
+    IS_DUPLICATE = <<~SQL.squish.freeze
+      (o.on_duplicate is not distinct from 'drop' and exists (
+        select from relay.outbox e
+         where e.sink = o.sink and e.dedupe_key = o.dedupe_key and e.kind = o.kind and e.id < o.id
+           and e.prior_tokens is null and (e.expires_at <= greatest(now(), nullif(e.run_at, 'infinity'))) is not true))
+    SQL
     BATCH_SIZE = 1000
     TYPES = {
       payload: "json", headers: "jsonb", message_id: "uuid", max_attempts: "int4",

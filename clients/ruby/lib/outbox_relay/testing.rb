@@ -14,7 +14,7 @@ module OutboxRelay
         rows = last_ids.flat_map { |model, id| query(model, <<~SQL).to_a }
           select message_id::text, kind, key, payload::text, headers::text,
                  extract(epoch from coalesce(run_at, to_timestamp((headers ->> 'relay.at')::float8)))::float8 as run_at
-            from relay.outbox where id > #{id.to_i} order by id
+            from relay.outbox o where id > #{id.to_i} and not #{Outbox::IS_DUPLICATE} order by id
         SQL
         # A message has one row for each of its sinks.
         rows.uniq { |row| row["message_id"] }.map { |row| WrittenMessage.new(row) }

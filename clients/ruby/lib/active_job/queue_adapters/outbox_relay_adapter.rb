@@ -16,7 +16,7 @@ module ActiveJob
         return if job.provider_job_id || !job.outbox_relay_option("dedupe_key")
 
         # `perform_later` then returns false. Rails 6.1 has no way to say that.
-        raise EnqueueError, "a pending job has the same dedupe_key" if defined?(ActiveJob::EnqueueError)
+        raise EnqueueError, "a waiting job of this class has the same dedupe_key" if defined?(ActiveJob::EnqueueError)
       end
 
       # Writes one statement for each 1000 jobs, and returns the number of jobs that were neither stopped by a client

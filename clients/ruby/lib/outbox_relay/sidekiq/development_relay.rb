@@ -14,7 +14,7 @@ module OutboxRelay
              and not (sink in (select name from relay.sinks) and exists (select from relay.live_relays))
              for update skip locked))
         returning *)
-      select #{StoredJobs::COLUMNS} from taken order by id
+      select #{StoredJobs::COLUMNS} from taken o where not #{Outbox::IS_DUPLICATE} order by id
     SQL
 
     class << self
