@@ -39,6 +39,13 @@ return '{}'::bigint[];
 comment on function relay.keyless_tables is
   'The hashed names of the tables whose capture trigger was created without a key column before schema 22.';
 
+-- This list is empty in a new database: see upgrades/0052_safe_defaults.sql.
+create function relay.unnamed_headers() returns jsonb
+language sql stable set search_path = pg_catalog, pg_temp
+return '[]'::jsonb;
+comment on function relay.unnamed_headers is
+  'The header columns of the capture triggers from before schema 52 whose arguments do not name them yet.';
+
 
 -- The configuration, which `relay apply` writes ---------------------------------------------------------------------------------------
 

@@ -317,7 +317,8 @@ def renewals() -> dict[str, str]:
 def script_parts(files: Sequence[Migration], *, concurrently: bool = False) -> dict[str, str]:
     """Return all parts of the script that applies these files. See `script` for `concurrently`."""
     builds = {} if concurrently or is_new(files) else blocking_steps()
-    return steps(files) | builds | renewals()
+    triggers = {} if is_new(files) else {"name_headers": statement("database/migrate/name_headers")}
+    return steps(files) | builds | renewals() | triggers
 
 
 def script(files: Sequence[Migration], *, concurrently: bool = False) -> str:

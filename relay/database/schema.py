@@ -118,6 +118,7 @@ def migrate(
         )
     retry_for_locks(lambda: _run_concurrent_steps(database, on_notice), database, on_notice, time_limit)
     if _owns_schema(database.query):
+        retry_for_locks(lambda: _name_headers(database, on_notice), database, on_notice, time_limit)
         if not set_identities(database, back=True):
             on_notice(
                 f"rows keep the identity that they have, as a table is locked by: {holders(database)}; run it again"
@@ -131,6 +132,12 @@ def _run_concurrent_steps(database: Database, on_notice: NoticeCallback) -> None
         concurrent.finish(database.connection(), database.query_on_new_connection, on_notice)
     except Error as error:
         raise translated(error, "owner") from error
+
+
+def _name_headers(database: Database, on_notice: NoticeCallback) -> None:
+    """Update the capture triggers in a transaction of their own, in which no writer waits for the outbox."""
+    with _migrating(database, on_notice) as conn:
+        conn.execute(statement("database/migrate/name_headers").encode(), prepare=False)
 
 
 def _owns_schema(query: Query) -> bool:

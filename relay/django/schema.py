@@ -113,3 +113,5 @@ def _apply_missing(connection: Any) -> None:
             # Another session may have applied the migrations while this session waited for the lock.
             if migrations := missing(run):
                 run(script(migrations, concurrently=True))
+                for (report,) in run(statement("database/migrate/reports")):
+                    _notice(report)

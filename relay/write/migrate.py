@@ -45,4 +45,6 @@ def migrate(conn: Any) -> list[str]:
         logging.getLogger("relay").warning(BLOCKING_WARNING)
     if migrations or unfinished(query):
         run_sync(conn, [SqlCall(script(migrations), {}, returns_rows=False)])
+        for (report,) in query(statement("database/migrate/reports")):
+            logging.getLogger("relay").warning("%s", report)
     return [str(migration) for migration in migrations]

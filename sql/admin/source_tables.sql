@@ -119,7 +119,7 @@ names (name, aliases, default_column, required) as (
   values ('id', '{table.field.event.id}'::text[], 'id', true), ('aggregateid', '{key,table.field.event.key}', 'aggregateid', true),
          ('type', '{kind,table.field.event.type}', 'type', false), ('payload', '{table.field.event.payload}', 'payload', true),
          ('aggregatetype', '{route.by.field}', 'aggregatetype', false), ('headers', '{}', '', false),
-         ('tracingspancontext', '{tracing.span.context.field}', 'tracingspancontext', false)
+         ('tracingspancontext', '{tracing.span.context.field}', 'tracingspancontext', false), ('header', '{}', '', false)
 ), arguments as (
   -- In tgargs each argument ends in a zero byte.
   select t.oid, a.ordinal, a.text, n.name, btrim(substr(a.text, strpos(a.text, '=') + 1)) as column_name
@@ -137,8 +137,13 @@ names (name, aliases, default_column, required) as (
     from triggers t cross join names n
     left join lateral (select a.column_name from arguments a where a.oid = t.oid and a.name = n.name order by a.ordinal desc limit 1) arg
       on true
+   where n.name <> 'header'
 ), problems as (
   select oid, format('the unknown argument %L', text) as problem from arguments where name is null
+   union all
+  select a.oid, format('no column "%s" for a header, which its messages lack', a.column_name)
+    from arguments a join triggers t using (oid)
+   where a.name = 'header' and a.column_name <> '' and not array[a.column_name, substr(a.text, strpos(a.text, '=') + 1)] && t.present
    union all
   select c.oid, format('the large object "%s" as its payload, of which it sends only the number', c.column_name)
     from columns c join triggers t using (oid)

@@ -21,7 +21,7 @@ begin
   -- Functions are executable by PUBLIC by default, and a restore can bring that default back.
   revoke execute on all functions in schema relay from public;
   grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks, relay.keyless_tables,
-                            relay.schema_version
+                            relay.unnamed_headers, relay.schema_version
      to public;
   -- Only an upgrade from schema 2 leaves these functions: see upgrades/0016_waiting.sql.
   for v_function in

@@ -319,6 +319,76 @@ comment on function relay.schema_version is 'Number of the newest migration that
 -- schema-only dump or a truncation loses the row.
 insert into relay.migrations (version, name) values ({version}, '{name}') on conflict do nothing
 
+-- name: name_headers
+-- Write the columns of relay.unnamed_headers into the arguments of their triggers, and report each trigger for review. A trigger that cannot
+-- be replaced stays in that list, so its messages do not change, and the next migration tries again.
+--
+-- Replacing a trigger would enable it again, and parsing its WHEN clause could run code of the table's owner. The reports are warnings,
+-- because Rails hides notices.
+do $headers$
+declare
+  v_deadline constant timestamptz := clock_timestamp() + interval '300 ms';
+  v_has_old_relays constant boolean := exists (
+    select from relay.relays r where r.schema_version < 52 and r.seen_at > clock_timestamp() - interval '30 seconds');
+  v_remaining jsonb := '[]';
+  v_reports text[] := '{}';
+  v_trigger record;
+  v_obstacle text;
+  v_report text;
+begin
+  if relay.unnamed_headers() = '[]' then
+    return;
+  end if;
+  for v_trigger in
+    select distinct on (g.tgrelid::regclass::text, g.tgname)
+           g.tgname, g.tgrelid, h.columns,
+           'CREATE OR REPLACE' || substr(left(pg_get_triggerdef(g.oid), -1), 7) || case when g.tgnargs > 0 then ', ' else '' end
+             || (select string_agg(quote_literal('header=' || c.name), ', ') from unnest(h.columns) c (name)) || ')' as replacement,
+           g.tgqual is null and g.tgconstraint = 0
+             and not exists (select from pg_trigger t
+                              where t.tgname = g.tgname and t.tgenabled <> 'O'
+                                and t.tgrelid in (select g.tgrelid union select p.relid::oid from pg_partition_tree(g.tgrelid) p)) as is_plain
+      from jsonb_to_recordset(relay.unnamed_headers()) h (trigger text, relid oid, relation text, columns text[])
+      join pg_trigger g on g.tgname = h.trigger and (g.tgrelid = h.relid or g.tgrelid::regclass::text = h.relation)
+     where g.tgfoid in ('relay.capture()'::regprocedure, 'relay.accept_debezium()'::regprocedure) and g.tgparentid = 0
+       and encode(g.tgargs, 'escape') !~ '(^|\\000) *header *='
+     order by g.tgrelid::regclass::text, g.tgname, g.tgrelid::regclass::text = h.relation desc
+  loop
+    v_obstacle := case when not v_trigger.is_plain then 'it is not an ordinary, enabled trigger without a condition'
+                       when v_has_old_relays then 'relays before 2.0 are running, and would report the new arguments as wrong'
+                       when clock_timestamp() > v_deadline then 'writers have waited long enough' end;
+    if v_obstacle is null then
+      begin
+        execute v_trigger.replacement;
+      exception
+        when others then
+          v_obstacle := sqlerrm;
+      end;
+    end if;
+    v_report := format('trigger %I on %s sends these columns as headers, as before: %s. ',
+                       v_trigger.tgname, v_trigger.tgrelid::regclass, array_to_string(v_trigger.columns, ', '));
+    if v_obstacle is null then
+      v_report := v_report || 'Its arguments now name them. Remove those that consumers must not see, and update your own migrations: ';
+    else
+      v_report := v_report || format('Its arguments could not be changed (%s). Run relay migrate again, or recreate it as the table''s owner, '
+                                     'without the columns that consumers must not see (for none, pass ''header=''): ', v_obstacle);
+      v_remaining := v_remaining || jsonb_build_object('trigger', v_trigger.tgname, 'relid', v_trigger.tgrelid,
+                                                       'relation', v_trigger.tgrelid::regclass::text, 'columns', v_trigger.columns);
+    end if;
+    v_reports := v_reports || (v_report || v_trigger.replacement);
+    raise warning '%', v_report || v_trigger.replacement;
+  end loop;
+  execute format('create or replace function relay.unnamed_headers() returns jsonb language sql stable'
+                 ' set search_path = pg_catalog, pg_temp return %L::jsonb', v_remaining);
+  perform set_config('relay.migration_reports', v_reports::text, true);
+end
+$headers$
+
+-- name: reports
+-- The reports of name_headers in this transaction, for connections whose driver does not pass on warnings.
+select pg_catalog.unnest(case when s.reports operator(pg_catalog.<>) '' then s.reports::pg_catalog.text[] end)
+  from pg_catalog.current_setting('relay.migration_reports', true) s (reports)
+
 -- name: from_version
 -- The steps of a script that fits one version. A database that has them already is left alone, because they would install older functions.
 if v_version = {version} then

@@ -10,8 +10,8 @@ return (
 );
 
 -- Each argument is 'NAME=COLUMN', where NAME is a field of the message, Debezium's default name of the column, or the connector's
--- option for it. sql/admin/source_tables.sql reads the arguments by the same rules. The function runs as the writer, who may have
--- individual grants, so any new function that it calls must be granted to PUBLIC.
+-- option for it. 'header=COLUMN' may be repeated. sql/admin/source_tables.sql reads the arguments by the same rules. The function runs as
+-- the writer, who may have individual grants, so any new function that it calls must be granted to PUBLIC.
 create or replace function relay.capture() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -24,6 +24,8 @@ declare
   v_names jsonb := '{"id": "id", "aggregateid": "aggregateid", "type": "type", "payload": "payload",
     "aggregatetype": "aggregatetype", "tracingspancontext": "tracingspancontext", "headers": ""}';
   v_required text[] := '{id,aggregateid,payload}';
+  v_header_columns text[];
+  v_maps_columns boolean := false;
   v_argument text;
   v_name text;
   v_type regtype;
@@ -42,13 +44,20 @@ begin
   foreach v_argument in array coalesce(tg_argv, '{}') loop
     v_name := regexp_replace(btrim(split_part(v_argument, '=', 1)), '^transforms\.[^.]+\.', '');
     v_name := coalesce(v_options ->> v_name, v_name);
-    if strpos(v_argument, '=') = 0 or not v_names ? v_name then
+    if strpos(v_argument, '=') = 0 or not (v_names ? v_name or v_name = 'header') then
       raise exception using errcode = 'invalid_parameter_value',
         message = format('trigger %I on %s: expected arguments like ''key=COLUMN'', got %L',
                          tg_name, tg_relid::regclass, v_argument),
-        hint = 'The names are id, kind (or type), key (or aggregateid), payload, headers, aggregatetype and tracingspancontext.';
+        hint = 'The names are id, kind (or type), key (or aggregateid), payload, header, headers, aggregatetype and tracingspancontext.';
     end if;
-    v_text := btrim(substr(v_argument, strpos(v_argument, '=') + 1));
+    v_text := substr(v_argument, strpos(v_argument, '=') + 1);
+    if v_name = 'header' then
+      -- The column is not required, so that dropping it does not stop the application's inserts. The status reports it.
+      v_header_columns := v_header_columns || case when v_text = any(v_present) then v_text else btrim(v_text) end;
+      continue;
+    end if;
+    v_maps_columns := true;
+    v_text := btrim(v_text);
     v_names := v_names || jsonb_build_object(v_name, v_text);
     -- 'NAME=' declares that the table has no such column.
     v_required := case when v_text = '' and v_name <> 'payload' then array_remove(v_required, v_name) else v_required || v_name end;
@@ -58,7 +67,7 @@ begin
   end if;
   foreach v_name in array v_required loop
     continue when v_names ->> v_name = any(v_present);
-    continue when v_name = 'aggregateid' and tg_nargs = 0
+    continue when v_name = 'aggregateid' and not v_maps_columns
               and hashtextextended(coalesce(pg_partition_root(tg_relid), tg_relid::regclass)::text, 0) = any(relay.keyless_tables());
     raise exception using errcode = 'undefined_column',
       message = format('trigger %I on %s: expected a column "%s", got %s',
@@ -66,6 +75,16 @@ begin
       hint = format('Name the column in the trigger: execute function relay.capture(''%s=COLUMN'').',
                     case v_name when 'aggregateid' then 'key' when 'type' then 'kind' else v_name end);
   end loop;
+
+  -- A trigger from before schema 52 may still wait for its arguments: see upgrades/0052_safe_defaults.sql.
+  if v_header_columns is null and relay.unnamed_headers() <> '[]' then
+    select h.columns into v_header_columns
+      from jsonb_to_recordset(relay.unnamed_headers()) h (trigger text, relid oid, relation text, columns text[])
+      join (select tg_relid::regclass union select pg_partition_ancestors(tg_relid)) t (relid)
+        on h.relid = t.relid or h.relation = t.relid::text
+     where h.trigger = tg_name
+     order by h.relation = t.relid::text desc;
+  end if;
 
   -- The other columns are converted without the payload, which may be large, or a text that jsonb does not take.
   if v_names ->> 'payload' = 'payload' then
@@ -92,7 +111,7 @@ begin
     end;
   end if;
 
-  v_headers := v_columns - 'id' - array(select n.value from jsonb_each_text(v_names) n)
+  v_headers := coalesce((select jsonb_object_agg(c.name, v_columns -> c.name) from unnest(v_header_columns) c (name)), '{}')
                || jsonb_build_object('aggregatetype', v_columns -> (v_names ->> 'aggregatetype'),
                                      'tracingspancontext', v_columns -> (v_names ->> 'tracingspancontext'));
   if v_headers ->> 'tracingspancontext' is not null then

@@ -25,6 +25,7 @@ PUBLIC_MAY_CALL = {
     "relay.names_sinks(text)",
     "relay.schema_version()",
     "relay.keyless_tables()",
+    "relay.unnamed_headers()",
     # These insert as the caller, who needs the right to.
     "relay.publish(text,json,text,jsonb,uuid,text,timestamp with time zone)",
     "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text,"

@@ -257,8 +257,12 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
             raise ActionRequired(f"the types of {name} could run their owner's code with this role; use --pending")
         if not columns:
             location = {"schema": schema, "table": table}
-            for (raw_arguments,) in conn.execute(statement("adopt/comparison/samples/arguments"), location):
+            for raw_arguments, unnamed_headers in conn.execute(
+                statement("adopt/comparison/samples/arguments"), location
+            ):
                 columns = bytes(raw_arguments).decode(conn.info.encoding).split("\0")[:-1]
+                if not any(re.match(r" *header *=", argument) for argument in columns):
+                    columns = [*columns, *(f"header={column}" for column in unnamed_headers or ())]
         counters = find_counters(definition, TableOptions())
         has_order = bool(counters) or _is_append_only(conn, (schema, table), definition)
         types = [
@@ -338,7 +342,7 @@ def _convert_with_trigger(
     conn: psycopg.Connection[Any], table: tuple[str, str], columns: Sequence[str], picked_rows: Sequence[PickedRow]
 ) -> list[tuple[Any, ...]]:
     """Return the messages that the trigger writes for these rows, and roll them back."""
-    arguments = SQL(", ").join(map(Literal, columns))
+    arguments = SQL(", ").join(map(Literal, [*columns, "header=relay_nth"]))
     create_scratch = SQL(statement("adopt/comparison/samples/scratch_table")).format(
         table=Identifier(*table), arguments=arguments
     )

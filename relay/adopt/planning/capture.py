@@ -23,7 +23,7 @@ CAUTIONS: Final = (
     "The trigger sends every row at once, as it was inserted. Do not use it if the application updates or deletes a "
     "row to change or cancel its event, delays rows, or inserts rows that must not be sent yet.",
     "Resetting a row no longer resends it. Inserts are slower, and fail if a column that the trigger names is renamed.",
-    "A row without a kind fails its insert. Every column that the trigger does not name becomes a header.",
+    "A row without a kind fails its insert. Only the columns that the trigger names leave the table.",
     "A poller that keeps its own position, or reads the WAL, may send the captured rows too.",
 )
 
@@ -157,7 +157,10 @@ def _arguments(definition: Definition, options: TableOptions) -> list[str]:
     if headers:
         sources["headers"] = headers[0]
     columns = {name: _column(definition, source) or "" for name, source in sources.items()}
-    return [f"{name}={column}" for name, column in columns.items() if name != column or name not in ("id", "payload")]
+    named = [f"{name}={column}" for name, column in columns.items() if name != column or name not in ("id", "payload")]
+    return named + [
+        f"header={column}" for column in header_columns if column not in (sources.get("headers"), columns["payload"])
+    ]
 
 
 def _new_value(definition: Definition, options: TableOptions, column: str) -> Composable:

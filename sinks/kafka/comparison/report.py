@@ -41,7 +41,7 @@ FALLBACK_ADVICE: Final = {
     "topic": "set the sink's topic, which is a template",
     "key": "take the key from the column or the SQL that the present producer uses",
     "value": "give the payload's column, or build the producer's envelope with body = { sql = ... } in the adoption",
-    HEADER: "set the headers of the adoption, or those of a sink with the Debezium envelope",
+    HEADER: "set the headers of the adoption; for a trigger, name the column: --column header=COLUMN",
 }
 """The advice for a part of the record if no setting is known."""
 EXPLANATIONS: Final = {

@@ -101,8 +101,12 @@ select sum(pg_stat_get_tuples_updated(p.relid) + pg_stat_get_tuples_deleted(p.re
 select s.name from relay.sinks s where s.strict and s.shards > 0
 
 -- name: arguments
--- The arguments of the table's capture trigger, each of which ends in a zero byte.
-select g.tgargs from pg_trigger g
+-- The arguments of the table's capture trigger, each of which ends in a zero byte, and the header columns that they do not name yet.
+select g.tgargs,
+       (select h.columns from jsonb_to_recordset(relay.unnamed_headers()) h (trigger text, relid oid, relation text, columns text[])
+         where h.trigger = g.tgname and (h.relid = g.tgrelid or h.relation = format('%%I.%%I', %(schema)s::text, %(table)s::text))
+         limit 1)
+  from pg_trigger g
  where g.tgrelid = format('%%I.%%I', %(schema)s::text, %(table)s::text)::regclass
    and g.tgfoid in ('relay.accept_debezium()'::regprocedure, to_regprocedure('relay.capture()'))
 

@@ -184,8 +184,8 @@ def test_each_function_has_one_copy(relay_database_url):
     with psycopg.connect(relay_database_url) as conn:
         names = conn.execute("select proname from pg_proc where pronamespace = 'relay'::regnamespace")
         installed = Counter(name for (name,) in names)
-    # This one holds data, which an upgrade has to keep.
-    assert written == installed + Counter(["keyless_tables"])
+    # These hold data, which an upgrade has to keep.
+    assert written == installed + Counter(keyless_tables=1, unnamed_headers=2)
 
 
 def test_an_object_that_is_in_the_way_is_named(relay_database_url):

@@ -107,6 +107,14 @@ def test_check_names_the_celery_tasks_that_need_a_route(site):
     assert re.findall(r"'([\w.]+)'", warnings(site)["W003"]) == ["forgotten"]
 
 
+def test_upgrade_prints_the_headers_of_a_capture_trigger(empty):
+    install_older(empty, 50)
+    with psycopg.connect(empty.url) as conn:
+        conn.execute("create table events (id uuid, aggregateid text, type text, payload json, client_ip inet)")
+        conn.execute("create trigger relay after insert on events for each row execute function relay.capture()")
+    assert "header=client_ip" in empty.manage("migrate").stderr
+
+
 @every_django
 def test_upgrade_stalls_no_writer(empty):
     install_older(empty, 25)

@@ -79,7 +79,8 @@ TABLE = """
       tenant         text,
       version        int
     );
-    create trigger relay after insert on outbox for each row execute function relay.accept_debezium();
+    create trigger relay after insert on outbox for each row
+      execute function relay.accept_debezium('header=tenant', 'header=version');
 """
 INSERT = "insert into outbox values (%s, %s, %s, %s, %s, %s, %s)"
 MESSAGES = """

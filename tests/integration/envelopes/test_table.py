@@ -158,12 +158,13 @@ def test_payloads_of_every_type(
     assert (one.payload, one.body) == (payload, body)
 
 
-def test_further_columns_become_headers(conn: Connection) -> None:
+def test_only_named_columns_become_headers(conn: Connection) -> None:
     conn.execute("""
         alter table outbox add tenant text, add version int, add nothing text, add more jsonb,
-                           add createdat timestamptz, add "Camel" boolean
+                           add createdat timestamptz, add "Camel" boolean, add client_ip inet default '10.0.0.1'
     """)
-    attach(conn)
+    named = ("tenant", "version", "nothing", "more", "createdat", "Camel", "dropped")
+    conn.execute(TRIGGER.format("after").replace("()", str(tuple(f"header={name}" for name in named))).encode())
     conn.execute(
         "insert into outbox values (%s, 'Order', '42', 'OrderCreated', '{}', 'zoë', 3, null, '{\"a\": null}',"
         " '2026-01-31T12:00:00Z', true)",
@@ -311,7 +312,7 @@ def other_table(conn, columns, arguments=""):
 @pytest.mark.one_case
 def test_arguments_name_the_columns(conn, arguments):
     columns = 'event_id uuid, aggregate_type text, "Key ""1" int, event_type text, data json, tenant text, id serial'
-    other_table(conn, columns, arguments)
+    other_table(conn, columns, f"{arguments}, 'header = tenant'")
     identity, payload = uuid4(), '{"b": 1.0,  "a": "\\u0000"}'
     conn.execute("insert into outbox values (%s, 'Order', 42, 'Paid', %s, 't')", [identity, payload])
     headers = {"aggregatetype": "Order", "tenant": "t"}

@@ -19,8 +19,9 @@ THREE = "insert into {} (topic, aggregate_id, payload) select 't', 'k', to_jsonb
 
 @pytest.mark.parametrize("name", ["capture", "accept_debezium"])
 def test_both_names_take_neutral_arguments_and_are_watched(shop, name):
-    trigger = TRIGGER.format(f"{name}('kind=topic', 'key=k', 'payload=data', 'headers=meta')")
-    shop.create(f"create table outbox ({ID}, topic text, k text, data json, meta text); {trigger}")
+    trigger = TRIGGER.format(f"{name}('kind=topic', 'key=k', 'payload=data', 'headers=meta', 'header=tenant')")
+    columns = "topic text, k text, data json, meta text, tenant text, internal_note text default 'secret'"
+    shop.create(f"create table outbox ({ID}, {columns}); {trigger}")
     for meta in ('{"a": "b"}', None, "[]", "no JSON", "[1]"):
         shop.conn.execute("insert into outbox values (default, 't', 'k', '1', %s)", [meta])
     assert shop.messages("headers") == [{"a": "b"}, None, None, {"meta": "no JSON"}, {"meta": "[1]"}]
@@ -31,6 +32,8 @@ def test_both_names_take_neutral_arguments_and_are_watched(shop, name):
         ("delete from relay.outbox", "feeding"),
         ("alter table outbox rename meta to other", "stopped"),
         ("alter table outbox rename other to meta", "feeding"),
+        ("alter table outbox rename tenant to other", "stopped"),
+        ("alter table outbox rename other to tenant", "feeding"),
         ("alter table outbox alter data type oid using 1", "stopped"),
         ("drop trigger relay on outbox", "stopped"),
     ):
@@ -88,6 +91,7 @@ def test_the_plan_says_where_the_trigger_is_needless_or_does_not_fit(shop):
 def test_the_plan_names_the_headers_that_the_trigger_cannot_write(shop):
     shop.create(f"create table outbox ({ID}, {EVENT}, {SENT}, event_type text, queue_name text, trace_id text)")
     assert " ".join(shop.plan()[0]["capture"]["cautions"]) == Facts("{header.queue} ... headers setting")
+    assert [one for one in shop.plan()[0]["capture"]["arguments"] if "header" in one] == ["header=trace_id"]
 
 
 def test_a_replica_session_is_told_why_it_cannot_write_a_message(shop):

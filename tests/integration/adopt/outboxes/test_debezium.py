@@ -409,9 +409,10 @@ def test_the_advised_header_types_match_debezium(team):
         team.sql(
             f"insert into outbox values (default, %s, '1', 'Paid', '1', null{', %s' * len(row)})", team.aggregate, *row
         )
-    advised = [line for one in team.differences().values() for line in one["setting"].splitlines()]
+    arguments = ("outbox", *(f"--column=header=c{nth}" for nth in range(len(values))))
+    advised = [line for one in team.differences(*arguments).values() for line in one["setting"].splitlines()]
     team.configure({line.partition(" ")[0]: line for line in advised}.values())
-    assert team.differences() == {}
+    assert team.differences(*arguments) == {}
 
 
 @pytest.mark.long
