@@ -169,7 +169,8 @@ begin
   if not found or v_first.run_at is null and not v_sees_claims then
     return;
   end if;
-  if coalesce(v_first.run_at <= clock_timestamp(), true) and exists (select from relay.live_relays) then
+  if coalesce(v_first.run_at <= clock_timestamp(), true)
+     and exists (select from relay.relays r where r.seen_at > clock_timestamp() - interval '30 seconds') then
     -- The shared locks of a busy key's writers could overlap without end, and keep the relays out.
     perform from relay.outbox o where o.ctid = v_first.place and o.run_at is not distinct from v_first.run_at for update skip locked;
   else

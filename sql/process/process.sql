@@ -140,6 +140,14 @@ select pg_notification_queue_usage(), pg_notify(%(channel)s, ''), current_settin
 select not exists (select from relay.outbox o where o.sink = any(%(sinks)s) and o.run_at is null)
    and not exists (select from relay.outbox o
                     where o.run_at <= now() and o.run_at < 'infinity' and (o.sink = any(%(sinks)s) or o.sink = 'unrouted'))
+   -- relay.may_claim postpones a due message for up to five seconds. That counts, unless the message waits for a retry or a hold.
+   and not exists (select from relay.outbox o
+                    where o.run_at > now() and o.run_at <= now() + interval '5 seconds' and o.run_at < 'infinity'
+                      and (o.sink = any(%(sinks)s) and o.dedupe_key is not null and o.due_at is not null and o.last_error is null) is true
+                      and (select true from relay.outbox e
+                            where e.sink = o.sink and e.dedupe_key = o.dedupe_key
+                              and (e.kind = o.kind and e.run_at > now() + interval '5 seconds' and e.id < o.id) is true
+                            limit 1) is null)
    and (({admin/schedules/next_due}) <= now()) is not true
    and (select true from relay.stuck_keys k where k.retry_at <= now() and (k.sink = any(%(sinks)s)) is true limit 1) is null
    and not exists (select from relay.withdrawn w where w.nth > 0 and w.sink = any(%(sinks)s))

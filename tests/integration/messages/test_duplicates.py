@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 from relay import enqueue
+from relay.process.drain import is_drained
 from relay.testing import Outbox
 from tests.harness.local_sinks import configure, ids, wait_for
 from tests.integration.messages.conftest import fail, only_ordered, only_unordered
@@ -86,6 +87,7 @@ def test_a_message_that_is_claimed_before_the_commit_does_not_count(desk, level,
     if not is_settled:
         assert desk.queue.claim(10) is None
         desk.settle(claim)
+    assert not is_drained(desk.database, ["main"])
     assert sent(desk) == [1, 2]
 
 
