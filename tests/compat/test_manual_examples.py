@@ -29,10 +29,12 @@ insert into outbox (aggregatetype, aggregateid, type, payload, topic, aggregate_
 values ('order', '42', 'OrderPaid', '{"id": 42}', 'orders', '43')
 """
 MESSAGES = """
-select sink, kind, key, body, headers - 'published_at', dedupe_key, on_duplicate, priority, max_attempts,
+select sink, kind, key, body, headers - '{published_at,topic,aggregate_id,aggregateid,type}'::text[],
+       dedupe_key, on_duplicate, priority, max_attempts,
        regexp_replace(payload::text, '"at": "[^"]*"', ''), round(extract(epoch from run_at - created_at) / 60)
   from relay.outbox order by id
 """
+"""It leaves out the headers that a new capture trigger sends only if it names their columns."""
 PYTHON_PAGES = ("writing/python.md", "writing/scheduling.md", "jobs/writing.md")
 """The pages whose programs need only a database."""
 PRELUDE = """
