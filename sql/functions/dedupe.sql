@@ -83,6 +83,7 @@ comment on function relay.is_key_taken is 'True if the unique index has this ded
 -- would exhaust the lock table in a transaction with many messages.
 create or replace function relay.find_duplicate(sink text, written relay.outbox) returns text
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+set plan_cache_mode = force_generic_plan
 as $$
 #variable_conflict use_variable
 declare
@@ -155,6 +156,7 @@ comment on function relay.drop_later_duplicates is 'Delete the later duplicates 
 
 create or replace function relay.drop_at_commit(sink text, dedupe_key text, kind text, id bigint) returns void
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+set plan_cache_mode = force_generic_plan
 as $$
 #variable_conflict use_variable
 declare
@@ -198,6 +200,7 @@ comment on function relay.drop_at_commit is 'Delete a new duplicate, if an earli
 -- would let later messages of its key overtake it. So a message that its key orders never waits here.
 create or replace function relay.may_claim(sink text, dedupe_key text, id bigint) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+set plan_cache_mode = force_generic_plan
 as $$
 #variable_conflict use_variable
 declare
