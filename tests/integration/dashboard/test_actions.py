@@ -107,7 +107,7 @@ def test_one_message_takes_one_click_and_several_a_typed_phrase(stage: Stage) ->
 def test_a_requeue_says_what_became_of_the_messages(stage: Stage) -> None:
     waits, delivered, dies, arrived, duplicate = stage.dead(5)
     stage.sql("update relay.dead set dedupe_key = 'k' where id = %s", duplicate)
-    stage.sql("insert into relay.outbox (kind, payload, dedupe_key) values ('Send', '1', 'k')")
+    stage.sql("insert into relay.outbox (kind, payload, dedupe_key) values ('SendReceipt', '1', 'k')")
     with stage.serve() as served:
         olga = served.user()
         olga.confirm(path := olga.count("requeue"))
