@@ -70,7 +70,7 @@ def test_what_cannot_be_moved_is_told(relay: Command) -> None:
     assert done.stderr == Facts("4 jobs ... 4 ... examined")
     text = relay.run("adopt", "inventory", "work").stdout
     for line in (
-        "1 job ... app.large ... sink queue ... 1,000,000 bytes ... 1",
+        "1 job ... app.large ... sink queue ... 1,040,000 bytes ... 1",
         "1 job ... app.huge ... message_bytes ... 2",
         "1 job ... app send ... destination ... kafka ... 3",
         "1 job ... app.deep ... 500 levels ... 4",

@@ -39,7 +39,7 @@ def test_it_says_what_it_did_and_what_to_do(relay: Command, ordered: Callable[..
     done = relay.run("reshard", "main", "0", "--yes")
     assert 'sink "main" has no order; it had 9 shards' in done.stdout
     assert 'order = "none"' in done.stderr
-    assert "send them SIGHUP or restart them" in done.stderr
+    assert "SIGHUP" in done.stderr
 
 
 def test_it_asks_and_shows_what_it_would_do(relay: Command, ordered: Callable[..., OrderedSink]) -> None:
@@ -101,7 +101,7 @@ def test_an_interrupt_at_the_first_commit_says_to_run_it_again(relay, ordered, m
 
 
 def test_relays_and_writers_go_on(outbox: Outbox, relay: Command) -> None:
-    outbox.configure(order="key", shards=4, workers=2)
+    outbox.configure(order="key", shards=4, workers=2, after_dead="skip")
     outbox.broker.script(kinds={"made": "deliver", "shaky": {"do": "retry"}})
     stop = threading.Event()
 

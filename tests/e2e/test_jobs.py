@@ -144,7 +144,7 @@ def test_a_lost_lease_stops_a_job_before_it_runs_again(outbox, executor):
 
 
 def test_a_thread_that_cannot_be_interrupted_keeps_its_key_and_too_many_fail_livez(outbox):
-    configure(outbox, order="key", concurrency=1, timeout="500ms", cleanup_timeout="200ms", max_attempts=1)
+    configure(outbox, after_dead="skip", concurrency=1, timeout="500ms", cleanup_timeout="200ms", max_attempts=1)
     stuck, behind = job(outbox, "plain", "block", key="a"), job(outbox, "plain", key="a")
     with outbox.relay() as relay:
         wait_until(lambda: relay.events("handler_stuck"), what="the job being stuck")
@@ -176,7 +176,7 @@ def test_an_async_job_has_not_ended_while_its_thread_works(outbox):
 
 
 def test_a_stuck_job_gets_no_second_copy_after_a_lost_lease(outbox):
-    configure(outbox, lease="3s", cleanup_timeout="200ms")
+    configure(outbox, order="none", lease="3s", cleanup_timeout="200ms")
     stuck = job(outbox, "plain", "block")
     with outbox.relay() as relay:
         wait_for(outbox, "begun")

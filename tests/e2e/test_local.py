@@ -199,7 +199,7 @@ def test_a_stop_lets_running_jobs_finish_and_gives_the_others_back(outbox: Outbo
 
 @both_executors
 def test_order_of_a_key(outbox: Outbox, executor: str) -> None:
-    configure(outbox, executor=executor, order="key", concurrency=4, batch_messages=20, workers=2)
+    configure(outbox, executor=executor, after_dead="skip", concurrency=4, batch_messages=20, workers=2)
     expected: dict[str, list[int]] = {}
     for number in range(30):
         key = f"key-{number % 3}"

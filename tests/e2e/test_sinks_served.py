@@ -175,11 +175,11 @@ def test_order_begins_and_ends_while_relays_run(filed: Outbox) -> None:
         wait_until(lambda: said(filed, "main") != [None])
         wait_until(lambda: check(filed) == Facts('order = "key" ... no order ... database'), what="the reason")
         assert 'sink "main": no relay serves it: ' in check(filed)
-        write(filed, main={})
+        write(filed, main={"order": "none"})
         relay.signal(signal.SIGHUP)
         delivers(filed, "main")
         filed.sql("update relay.sinks set shards = 4")
-        wait_until(lambda: 'lacks: order = "key", shards = 4' in check(filed))
+        wait_until(lambda: check(filed) == Facts('no relay serves it ... 4 shards ... order = "none"'))
 
 
 def elsewhere(outbox: Outbox, name: str) -> Path:
