@@ -16,7 +16,7 @@ from typing import Any, LiteralString, NamedTuple
 from psycopg import Connection
 
 from relay.admin import audit, schedules
-from relay.admin.apply_plan import Difference, difference, stored_digest
+from relay.admin.apply_plan import Difference, difference, digest_before_default_order, stored_digest
 from relay.admin.consent import NO_CONSENT, Consent, Query, check_consent
 from relay.admin.conversion import converting
 from relay.admin.scope import Scope
@@ -120,8 +120,9 @@ def check_not_replaced(query: Query, settings: Settings, changes: Difference) ->
     """
     if not changes:
         return
-    rows = query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})
-    if not rows:
+    digests = [changes.digests[1], digest_before_default_order(settings)]
+    rows = query(statement("admin/apply/replaced"), {"digests": digests})
+    if not rows or rows[0][0] is None:
         return
     seconds = rows[0][0]
     file = settings.sources.file

@@ -181,8 +181,8 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
         raise UsageError("expected sinks in the configuration, got none: is it the right file, and where it should be?")
     stored_shards = {sink.name: sink.shards for sink in all_sinks}
     sinks = [_sink_row(sink, service, stored_shards.get(sink.name, 0)) for sink in settings.sinks.values()]
-    routes = [RouteRow(route.kind, route.sink, *route.share) for route in settings.routes]
-    schedules = [ScheduleRow.of(name, schedule, service) for name, schedule in settings.schedules.items()]
+    routes = _route_rows(settings)
+    schedules = _schedule_rows(settings)
     digest = _digest(service, sinks, routes, schedules)
     for (kind, name, low), count in Counter(route.key for route in routes).items():
         if count > 1:
@@ -218,6 +218,14 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
 def _retires_service(settings: Settings) -> bool:
     """Return whether the file has only an empty `[sinks]`, which tells it from a file that is missing."""
     return settings.sources.at("sinks") == {} and not (settings.schedules or settings.sources.at("adopt"))
+
+
+def _route_rows(settings: Settings) -> list[RouteRow]:
+    return [RouteRow(route.kind, route.sink, *route.share) for route in settings.routes]
+
+
+def _schedule_rows(settings: Settings) -> list[ScheduleRow]:
+    return [ScheduleRow.of(name, schedule, settings.service) for name, schedule in settings.schedules.items()]
 
 
 def _sink_row(sink: SinkSettings, service: str | None, stored_shards: int) -> SinkRow:
@@ -265,6 +273,17 @@ def stored_digest(query: Query, service: str | None) -> bytes:
     all_schedules = map(ScheduleRow._make, query(statement("admin/schedules/configured")))
     schedules = [schedule for schedule in all_schedules if schedule.service == service]
     return _digest(service, sinks.values(), routes, schedules)
+
+
+def digest_before_default_order(settings: Settings) -> bytes:
+    """Return the digest that a release before 2.0 has stored for this file, where `order` defaulted to "none"."""
+    stated_names = {name for name, sink in settings.sinks.items() if sink.other_order is None}
+    sinks = []
+    for sink in settings.sinks.values():
+        consumers = {name: consume for name, consume in sink.ordered_consumers.items() if name in stated_names}
+        old_sink = sink.model_copy(update={"ordered_consumers": consumers}).with_stored_order(0)
+        sinks.append(_sink_row(old_sink, settings.service, 0))
+    return _digest(settings.service, sinks, _route_rows(settings), _schedule_rows(settings))
 
 
 def _digest(service: str | None, *tables: Iterable[SinkRow | RouteRow | ScheduleRow]) -> bytes:

@@ -9,13 +9,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import Any, Final
 
-_RESET: Final = (
-    "set session authorization default; reset role; reset all; close all; unlisten *; "
-    "select pg_catalog.pg_advisory_unlock_all(); discard temp; discard sequences"
-)
-"""What `discard all` does, except that prepared statements stay, because the driver may keep a list of its own."""
+_RESET: Final = Path(__file__).with_name("reset_session.sql").read_text(encoding="utf-8")
 _IDLE: Final = 0
 """libpq's `PQTRANS_IDLE`."""
 

@@ -74,8 +74,12 @@ select coalesce(sum(cardinality(ids)), 0),
  where sink = %(sink)s
 
 -- name: replaced
--- Seconds since a later apply replaced the configuration with this digest. No row if none did, or it was applied again.
-select extract(epoch from now() - replaced_at)::float8 from relay.configurations where digest = %(digest)s and replaced_at is not null
+-- Seconds since a later apply replaced the configuration with the first of these digests that is known. Null if it is in effect.
+select extract(epoch from now() - c.replaced_at)::float8
+  from unnest(%(digests)s::bytea[]) with ordinality as given (digest, nth)
+  join relay.configurations c using (digest)
+ order by given.nth
+ limit 1
 
 -- name: remember
 -- Record `digest` as the service's current configuration. `before` is the digest of the rows that this apply found, and is recorded as

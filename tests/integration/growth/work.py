@@ -322,6 +322,8 @@ class Work:
             params = {"id": number, "sink": "keys", "messages": sink_switches.MAX_MESSAGES}
             self.database.query(statement("maintenance/sink_switches/unrun"), params)
         self.command("reshard other 0 --yes")
+        self.command("apply --yes")
+        self.command("reshard other 0 --yes")
 
     def find_oldest(self):
         """Ask for the status of a sink whose first messages do not show which is the oldest."""
