@@ -16,7 +16,7 @@ from typing import Any, LiteralString, NamedTuple
 from psycopg import Connection
 
 from relay.admin import audit, schedules
-from relay.admin.apply_plan import Difference, difference, digest_before_default_order, stored_digest
+from relay.admin.apply_plan import Difference, difference, replaced_since_s, stored_digest
 from relay.admin.consent import NO_CONSENT, Consent, Query, check_consent
 from relay.admin.conversion import converting
 from relay.admin.scope import Scope
@@ -120,11 +120,9 @@ def check_not_replaced(query: Query, settings: Settings, changes: Difference) ->
     """
     if not changes:
         return
-    digests = [changes.digests[1], digest_before_default_order(settings)]
-    rows = query(statement("admin/apply/replaced"), {"digests": digests})
-    if not rows or rows[0][0] is None:
+    seconds = replaced_since_s(query, settings, changes)
+    if seconds is None:
         return
-    seconds = rows[0][0]
     file = settings.sources.file
     if file is None or not os.path.isfile(file) or time.time() - os.path.getmtime(file) > seconds:
         raise FileReplaced("a later relay apply has replaced this configuration (see relay audit)")

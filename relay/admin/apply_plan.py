@@ -275,7 +275,14 @@ def stored_digest(query: Query, service: str | None) -> bytes:
     return _digest(service, sinks.values(), routes, schedules)
 
 
-def digest_before_default_order(settings: Settings) -> bytes:
+def replaced_since_s(query: Query, settings: Settings, changes: Difference) -> float | None:
+    """Return the seconds since a later apply replaced this configuration. Return None if none has."""
+    digests = [changes.digests[1], _digest_before_default_order(settings)]
+    rows = list(query(statement("admin/apply/replaced"), {"digests": digests}))
+    return rows[0][0] if rows else None
+
+
+def _digest_before_default_order(settings: Settings) -> bytes:
     """Return the digest that a release before 2.0 has stored for this file, where `order` defaulted to "none"."""
     stated_names = {name for name, sink in settings.sinks.items() if sink.other_order is None}
     sinks = []

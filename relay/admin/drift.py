@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from pydantic import BaseModel, ValidationError
 
-from relay.admin.apply_plan import Difference, SinkRow, difference, retention_s
+from relay.admin.apply_plan import Difference, SinkRow, difference, replaced_since_s, retention_s
 from relay.admin.ownership import NAME_CONFLICT_REMEDY, SEE_SERVICES, describe_owners
 from relay.admin.routes import RouteRow
 from relay.admin.schedules import ScheduleRow
@@ -76,10 +76,11 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
         return Drift(is_applied=True)
     params = {"digest": changes.digests[1], "service": settings.service, "relay": own_relay}
     ((applied_at, applied_s, is_last),) = database.query(statement("admin/drift/last_apply"), params)
-    replacements = database.query(statement("admin/apply/replaced"), params)
+    replaced_s = replaced_since_s(database.query, settings, changes)
+    is_replaced = replaced_s is not None
     is_recent = applied_s is not None and applied_s < ROLLOUT_S
     if changes.transfers:
-        if replacements and is_recent:
+        if is_replaced and is_recent:
             return Drift()
         conflict = (None, describe_owners(changes.transfers))
         return Drift(differences=[conflict], remedy=NAME_CONFLICT_REMEDY, applied_at=applied_at)
@@ -95,7 +96,7 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
     )
     # Applies record only complete configurations, so a partial configuration may be outdated without a record.
     is_rollout = (bool(replacements) or is_partial) and is_recent
-    if replacements and is_rollout and _applies_at_start(settings):
+    if is_replaced and is_rollout and _applies_at_start(settings):
         # A host that applies at start runs the new configuration immediately. A relay that starts later with the
         # replaced configuration therefore indicates a revert whose apply was skipped, unless another relay still runs
         # the applied configuration.
@@ -103,7 +104,7 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
     # Two services without names remove each other's sinks, which looks like a rollout that never ends.
     missing_sinks = [new.name for old, new in changes.sinks if new and not old]
     may_have_lost_sinks = bool(missing_sinks) and not settings.service
-    is_long_replaced = bool(replacements) and replacements[0][0] >= ROLLOUT_S
+    is_long_replaced = replaced_s is not None and replaced_s >= ROLLOUT_S
     is_overdue = may_have_lost_sinks and is_long_replaced and not _were_just_removed(database, missing_sinks)
     is_superseded = bool(replacements) and is_deployed
     if (is_rollout or is_superseded) and not is_overdue:

@@ -89,7 +89,10 @@ NOT_RUN = {
     ),
     **_each(
         "It changes the schema, or restores it.",
-        *(f"database/migrate/{name}" for name in ("end_autovacuum", "lock_tables", "refuse_old_tokens")),
+        *(
+            f"database/migrate/{name}"
+            for name in ("end_autovacuum", "lock_tables", "name_headers", "refuse_old_tokens")
+        ),
         *(f"admin/replication/{name}" for name in ("create_index", "prepare", "finish", "partial_publications")),
         *("admin/restore/advance_ids", "admin/empty/truncate"),
     ),
@@ -99,6 +102,8 @@ NOT_RUN = {
             "testing/testing/messages",
             "testing/testing/delivered",
             "testing/testing/failed",
+            "testing/testing/started",
+            "testing/testing/interrupted",
             "adopt/testing/messages",
             "adopt/testing/places",
         ),
