@@ -275,10 +275,10 @@ def stored_digest(query: Query, service: str | None) -> bytes:
     return _digest(service, sinks.values(), routes, schedules)
 
 
-def replaced_since_s(query: Query, settings: Settings, changes: Difference) -> float | None:
+def replaced_since_s(query: QueryWithParams, settings: Settings, changes: Difference) -> float | None:
     """Return the seconds since a later apply replaced this configuration. Return None if none has."""
     digests = [changes.digests[1], _digest_before_default_order(settings)]
-    rows = list(query(statement("admin/apply/replaced"), {"digests": digests}))
+    rows = query(statement("admin/apply/replaced"), {"digests": digests})
     return rows[0][0] if rows else None
 
 

@@ -95,7 +95,7 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
         if relay != own_relay
     )
     # Applies record only complete configurations, so a partial configuration may be outdated without a record.
-    is_rollout = (bool(replacements) or is_partial) and is_recent
+    is_rollout = (is_replaced or is_partial) and is_recent
     if is_replaced and is_rollout and _applies_at_start(settings):
         # A host that applies at start runs the new configuration immediately. A relay that starts later with the
         # replaced configuration therefore indicates a revert whose apply was skipped, unless another relay still runs
@@ -106,14 +106,14 @@ def _compare(database: Database, settings: Settings, own_relay: str | None, *, i
     may_have_lost_sinks = bool(missing_sinks) and not settings.service
     is_long_replaced = replaced_s is not None and replaced_s >= ROLLOUT_S
     is_overdue = may_have_lost_sinks and is_long_replaced and not _were_just_removed(database, missing_sinks)
-    is_superseded = bool(replacements) and is_deployed
+    is_superseded = is_replaced and is_deployed
     if (is_rollout or is_superseded) and not is_overdue:
         return Drift()
     differences = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
     if is_overdue or (may_have_lost_sinks and file_lacks_sinks):
         remedy = NAME_SERVICE
     else:
-        remedy = _remedy(settings, is_replaced=bool(replacements), is_partial=is_partial)
+        remedy = _remedy(settings, is_replaced=is_replaced, is_partial=is_partial)
     return Drift(differences=differences, remedy=remedy, is_applied=is_last and not differences, applied_at=applied_at)
 
 

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from importlib import import_module
-from pathlib import Path
+from importlib.resources import files
 from typing import Any, Final
 
-_RESET: Final = Path(__file__).with_name("reset_session.sql").read_text(encoding="utf-8")
+_RESET: Final = files("sinks.local").joinpath("reset_session.sql").read_text(encoding="utf-8")
 _IDLE: Final = 0
 """libpq's `PQTRANS_IDLE`."""
 

@@ -14,7 +14,7 @@ EXCEPTIONS = {
     r"^python: .*Sink\.secrets_interval_s: Public object was removed": "`Sink.secrets_interval_s` | Delete it",
     r"^python: sinks\.(kafka|local|sqs)\.\w+Sink is gone$": "Import from that package's module `sink`",
     r"^python: sinks\.(sidekiq|redis_stream) is gone$": "Import from `sinks.redis.sidekiq` or `sinks.redis.stream`",
-    r'^configurations: .*\.(order = "none"|shards = 0|overlap = false)$': 'To keep a sink unordered, state `order = "none"`',
+    r'^configurations: .*\.(order = "none"|shards = 0|overlap = false)$': "To keep a sink unordered",
     r'^configurations: .*\.after_dead = "skip"$': 'To let keys continue, state `after_dead = "skip"`',
     r'^configurations: .*\.header_names = "verbatim"$': 'set `header_names = "verbatim"`',
     r"^python: relay\.errors\.DatabaseFull is gone$": "Catch `DatabaseUnavailable`",
