@@ -6,10 +6,10 @@ import hashlib
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, product
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, LiteralString, NamedTuple, TypeVar
 
 from relay.admin.ownership import AdoptionRow, OwnedName, Owners, Query, read_adoptions
 from relay.admin.routes import Overlap, RouteRow, new_overlaps
@@ -17,6 +17,8 @@ from relay.admin.schedules import ScheduleRow
 from relay.basics.statements import statement
 from relay.config.settings import Settings, SinkSettings
 from relay.errors import UsageError
+
+QueryWithParams = Callable[[LiteralString, dict[str, Any]], list[tuple[Any, ...]]]
 
 T = TypeVar("T", bound="SinkRow | RouteRow | ScheduleRow | AdoptionRow")
 

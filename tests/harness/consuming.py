@@ -155,7 +155,7 @@ class Shop:
         self, outbox, broker, *, ordered=False, short_lease=False, orders=None, consume=None, others=None, **billing
     ):
         self.outbox, self.broker, self.group = outbox, broker, f"billing-{uuid4().hex[:8]}"
-        common = {"order": "key", "shards": 4} if ordered else {}
+        common = {"order": "key", "shards": 4} if ordered else {"order": "none"}
         common |= {"batch_messages": 200}
         if short_lease:
             common |= {"lease": "6s", "send_timeout": "3s"}

@@ -27,7 +27,7 @@ def test_a_crash_kills_no_job_that_only_waited_for_a_slot(shop, outbox):
 @promise("A job that has not started", ways=("table",))
 @pytest.mark.parametrize("ordered", [False, True])
 def test_a_few_last_attempts_among_quick_jobs_survive_a_job_that_kills_the_relay_at_once(shop, outbox, ordered):
-    shop = shop(ordered=ordered, max_attempts=5, concurrency=1, **LEASE)
+    shop = shop(ordered=ordered, after_dead="skip", max_attempts=5, concurrency=1, **LEASE)
     shop.write_all(numbered(60, key="one"))
     shop.write({"n": 60, "kills": True}, *numbered(5, 61), key="one", max_attempts=1)
     shop.write_all(numbered(60, 66, key="one"))
