@@ -7,12 +7,10 @@
 #
 #   docker build --build-arg PIP_INDEX_URL=https://pypi.example/simple --build-arg CA_CERTIFICATE="$(cat ca.pem)" .
 
-# Debian 12 or later, or Ubuntu 24.04 or later. Its packages are not pinned, so a new build gets their security updates.
-ARG BASE=debian:trixie-slim
+# Debian with Python 3.14 or later and pip. Its packages are not pinned, so a new build gets their security updates.
+ARG BASE=python:3.15-slim-trixie
 
 FROM ${BASE} AS build
-RUN apt-get update -qq \
- && apt-get install -qq -y --no-install-recommends ca-certificates python3-pip python3-venv
 ARG PIP_INDEX_URL=https://pypi.org/simple
 ARG CA_CERTIFICATE=
 RUN [ -z "$CA_CERTIFICATE" ] \
@@ -29,7 +27,7 @@ COPY docs docs
 # Unlike the --constraint option, this variable also pins the build dependencies.
 ENV PIP_CONSTRAINT=/src/constraints/image.txt
 RUN ${CA_CERTIFICATE:+env PIP_CERT=/etc/ssl/certs/ca-certificates.crt} \
-    pip --python /opt/relay/bin/python install --quiet --no-cache-dir --disable-pip-version-check \
+    python3 -m pip --python /opt/relay/bin/python install --quiet --no-cache-dir --disable-pip-version-check \
       '.[redis,kafka,rabbitmq,nats,sqs,sns,s3,bullmq,http,delayed-job,dashboard,otel,schema-registry,aws-iam]'
 
 
@@ -38,7 +36,8 @@ LABEL org.opencontainers.image.title="outbox-relay" org.opencontainers.image.lic
 LABEL org.opencontainers.image.version="2.0.0rc3"
 # tini runs as PID 1, so that signals reach the relay even during start-up, and orphaned processes are reaped.
 RUN apt-get update -qq \
- && apt-get install -qq -y --no-install-recommends ca-certificates python3 tini \
+ && apt-get install -qq -y --no-install-recommends tini \
+ && python3 -m pip uninstall --quiet --yes --root-user-action ignore pip \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/*
 # Some libraries need a user name and a home directory. The directories are world-writable for platforms that assign
 # their own uid.

@@ -1,5 +1,5 @@
-# One image for the application, its workers and the dashboard. Any base with Debian and Python 3.11 or later will do.
-ARG BASE=python:3.13-slim
+# One image for the application, its workers and the dashboard. Any base with Debian and Python 3.14 or later will do.
+ARG BASE=python:3.15-slim
 
 FROM ${BASE} AS build
 # pip needs git if requirements.txt has a git URL.

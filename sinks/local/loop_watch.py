@@ -97,5 +97,4 @@ class LoopWatch:
 
 
 def _job_of(task: asyncio.Task[Any] | None) -> Running | None:
-    # `Task.get_context` needs Python 3.12.
-    return next((referent.get(RUNNING) for referent in gc.get_referents(task) if isinstance(referent, Context)), None)
+    return None if task is None else task.get_context().get(RUNNING)

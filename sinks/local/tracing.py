@@ -1,7 +1,4 @@
-"""Makes another thread run a callback at each step of the functions on its stack. Unwatched threads have no overhead.
-
-Python 3.12 has `sys.monitoring` for that. In 3.11 a thread can set only its own trace function, except through C.
-"""
+"""Makes another thread run a callback at each step of the functions on its stack. Other threads have no overhead."""
 
 from __future__ import annotations
 
@@ -24,10 +21,23 @@ Step = Callable[[FrameType, int], None]
 
 _local: Final = threading.local()
 _lock: Final = threading.RLock()
+_TOOL_NAME: Final = "outbox-relay"
+_watched_threads: Final[set[TracedThread]] = set()
+_monitored_code: Final[dict[int, tuple[CodeType, frozenset[int]]]] = {}
+"""The monitored functions by `id`, each with the offsets that some thread needs."""
 
 
-class _Watchable:
-    """A thread that others can watch. Get it with `this_thread`."""
+
+class TracedThread:
+    """A thread that others can watch, through `sys.monitoring`. Get it with `this_thread`.
+
+    Python monitors a function for all threads, and each event slows them down. A blocking call may never return. So
+    while the thread is blocked, events are enabled only at the offsets where it can resume.
+    """
+
+    is_blocked = has_moved = False
+    _position: Sequence[tuple[CodeType, int]] = ()
+    _known_code_ids: Set[int] = frozenset()
 
     def __init__(self) -> None:
         self.ident = threading.get_ident()
@@ -56,143 +66,77 @@ class _Watchable:
                 self.codes = {}
                 self._end()
 
-    def _begin(self, frames: Collection[FrameType]) -> None:
-        raise NotImplementedError
+    def offsets(self) -> Iterator[tuple[CodeType, Collection[int]]]:
+        if self.is_blocked:
+            return ((code, resume_offsets(code, offset)) for code, offset in self._position)
+        return ((code, safe_points_of(code).steps) for code in self.codes.values())
 
-    def _end(self) -> None:
-        pass
-
-
-if sys.version_info >= (3, 12):
-    _TOOL_NAME: Final = "outbox-relay"
-    _watched_threads: Final[set[TracedThread]] = set()
-    _monitored_code: Final[dict[int, tuple[CodeType, frozenset[int]]]] = {}
-    """The monitored functions by `id`, each with the offsets that some thread needs."""
-
-    class TracedThread(_Watchable):
-        """A thread that is watched through `sys.monitoring`.
-
-        Python monitors a function for all threads, and each event slows them down. A blocking call may never return. So
-        while the thread is blocked, events are enabled only at the offsets where it can resume.
-        """
-
-        is_blocked = has_moved = False
-        _position: Sequence[tuple[CodeType, int]] = ()
-        _known_code_ids: Set[int] = frozenset()
-
-        def offsets(self) -> Iterator[tuple[CodeType, Collection[int]]]:
-            if self.is_blocked:
-                return ((code, resume_offsets(code, offset)) for code, offset in self._position)
-            return ((code, safe_points_of(code).steps) for code in self.codes.values())
-
-        def wake(self) -> None:
-            with _lock:
-                self.is_blocked = False
-                _update_monitoring()
-
-        def _begin(self, frames: Collection[FrameType]) -> None:
-            position = [(frame.f_code, frame.f_lasti) for frame in frames]
-            is_blocked = position == self._position and not self.has_moved
-            is_changed = is_blocked != self.is_blocked or not self.codes.keys() <= self._known_code_ids
-            self._known_code_ids = set(self.codes)
-            self._position = position
-            # The watched thread uses these two flags without the lock, so no call may separate their changes.
-            self.is_blocked, self.has_moved = is_blocked, False
-            _watched_threads.add(self)
-            if is_changed:
-                _update_monitoring()
-
-        def _end(self) -> None:
-            self._known_code_ids = set()
-            self._position = ()
+    def wake(self) -> None:
+        with _lock:
             self.is_blocked = False
-            _watched_threads.discard(self)
             _update_monitoring()
 
-    def _update_monitoring() -> None:
-        needed_code: dict[int, tuple[CodeType, frozenset[int]]] = {}
-        for code, offsets in (pair for thread in _watched_threads for pair in thread.offsets()):
-            known_offsets = frozenset[int]()
-            if id(code) in needed_code:
-                _, known_offsets = needed_code[id(code)]
-            needed_code[id(code)] = code, known_offsets.union(offsets)
-        tool = _tool_id()
-        previous_code = _monitored_code.copy()
-        _monitored_code.update(needed_code)
-        for code_id in needed_code.keys() - previous_code.keys():
-            sys.monitoring.set_local_events(tool, needed_code[code_id][0], sys.monitoring.events.INSTRUCTION)
-        for code_id in previous_code.keys() - needed_code.keys():
-            sys.monitoring.set_local_events(tool, _monitored_code.pop(code_id)[0], 0)
-        if any(
-            not needed_code[code_id][1] <= previous_code[code_id][1]
-            for code_id in needed_code.keys() & previous_code.keys()
-        ):
-            sys.monitoring.restart_events()
+    def _begin(self, frames: Collection[FrameType]) -> None:
+        position = [(frame.f_code, frame.f_lasti) for frame in frames]
+        is_blocked = position == self._position and not self.has_moved
+        is_changed = is_blocked != self.is_blocked or not self.codes.keys() <= self._known_code_ids
+        self._known_code_ids = set(self.codes)
+        self._position = position
+        # The watched thread uses these two flags without the lock, so no call may separate their changes.
+        self.is_blocked, self.has_moved = is_blocked, False
+        _watched_threads.add(self)
+        if is_changed:
+            _update_monitoring()
 
-    def _tool_id() -> int:
-        # Try 4 and 3 first, because Python reserves the other ids for debuggers, coverage, profilers and optimizers.
-        for tool_id in (4, 3, 2, 5):
-            if sys.monitoring.get_tool(tool_id) is None:
-                sys.monitoring.use_tool_id(tool_id, _TOOL_NAME)
-                sys.monitoring.register_callback(tool_id, sys.monitoring.events.INSTRUCTION, _on_instruction)
-            if sys.monitoring.get_tool(tool_id) == _TOOL_NAME:
-                return tool_id
-        raise RuntimeError("sys.monitoring has no free tool")
+    def _end(self) -> None:
+        self._known_code_ids = set()
+        self._position = ()
+        self.is_blocked = False
+        _watched_threads.discard(self)
+        _update_monitoring()
 
-    def _on_instruction(code: CodeType, offset: int) -> object:
-        thread: TracedThread | None = getattr(_local, "thread", None)
-        if thread is not None:
-            step = thread.step
-            if step is not None:
-                thread.has_moved = True
-                if thread.is_blocked:
-                    thread.wake()
-                if offset in safe_points_of(code).steps:
-                    step(sys._getframe(1), offset)
-        entry = _monitored_code.get(id(code))
-        return None if entry is None or offset in entry[1] else sys.monitoring.DISABLE
+def _update_monitoring() -> None:
+    needed_code: dict[int, tuple[CodeType, frozenset[int]]] = {}
+    for code, offsets in (pair for thread in _watched_threads for pair in thread.offsets()):
+        known_offsets = frozenset[int]()
+        if id(code) in needed_code:
+            _, known_offsets = needed_code[id(code)]
+        needed_code[id(code)] = code, known_offsets.union(offsets)
+    tool = _tool_id()
+    previous_code = _monitored_code.copy()
+    _monitored_code.update(needed_code)
+    for code_id in needed_code.keys() - previous_code.keys():
+        sys.monitoring.set_local_events(tool, needed_code[code_id][0], sys.monitoring.events.INSTRUCTION)
+    for code_id in previous_code.keys() - needed_code.keys():
+        sys.monitoring.set_local_events(tool, _monitored_code.pop(code_id)[0], 0)
+    if any(
+        not needed_code[code_id][1] <= previous_code[code_id][1]
+        for code_id in needed_code.keys() & previous_code.keys()
+    ):
+        sys.monitoring.restart_events()
 
-else:
-    _Tracer: Final = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_void_p)
-    try:
-        _state: Callable[..., object] = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyThreadState_Get", ctypes.pythonapi))
-        _SetTrace: Final = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, _Tracer, ctypes.c_void_p)
-        _set_trace: Callable[..., object] = _SetTrace(("_PyEval_SetTrace", ctypes.pythonapi))
-    except AttributeError:
-        # Some builds do not export these functions. A job that times out is then stuck, as it would be in C code.
-        _state = _set_trace = lambda *_: None
+def _tool_id() -> int:
+    # Try 4 and 3 first, because Python reserves the other ids for debuggers, coverage, profilers and optimizers.
+    for tool_id in (4, 3, 2, 5):
+        if sys.monitoring.get_tool(tool_id) is None:
+            sys.monitoring.use_tool_id(tool_id, _TOOL_NAME)
+            sys.monitoring.register_callback(tool_id, sys.monitoring.events.INSTRUCTION, _on_instruction)
+        if sys.monitoring.get_tool(tool_id) == _TOOL_NAME:
+            return tool_id
+    raise RuntimeError("sys.monitoring has no free tool")
 
-    class TracedThread(_Watchable):
-        def __init__(self) -> None:
-            super().__init__()
-            self._state = _state()
-
-        def _begin(self, frames: Collection[FrameType]) -> None:
-            for frame in frames:
-                frame.f_trace = self.trace
-                frame.f_trace_opcodes = True
-            _set_trace(self._state, _start_tracing, None)
-
-        def trace(self, frame: FrameType, event: str, argument: object) -> Any:
-            if (step := self.step) is None:
-                with _lock:  # Without the lock, this could undo a concurrent `watch`.
-                    if self.step is None:
-                        sys.settrace(None)
-                return None
-            if id(frame.f_code) not in self.codes:
-                return None
-            frame.f_trace_opcodes = True
-            frame.f_trace_lines = False
-            if event == "opcode" and frame.f_lasti in safe_points_of(frame.f_code).steps:
-                step(frame, frame.f_lasti)
-            return self.trace
-
-    @_Tracer  # type: ignore[untyped-decorator]
-    def _start_tracing(*event: object) -> int:
-        # An exception cannot leave a callback of ctypes, so this only hands over to an ordinary trace function.
-        with _lock:  # Python refuses two changes of trace functions at once.
-            sys.settrace(this_thread().trace)
-        return 0
+def _on_instruction(code: CodeType, offset: int) -> object:
+    thread: TracedThread | None = getattr(_local, "thread", None)
+    if thread is not None:
+        step = thread.step
+        if step is not None:
+            thread.has_moved = True
+            if thread.is_blocked:
+                thread.wake()
+            if offset in safe_points_of(code).steps:
+                step(sys._getframe(1), offset)
+    entry = _monitored_code.get(id(code))
+    return None if entry is None or offset in entry[1] else sys.monitoring.DISABLE
 
 
 def this_thread() -> TracedThread:
@@ -213,18 +157,5 @@ def stack_from(frame: FrameType | None) -> list[FrameType]:
 
 def stacks(thread_id: int | None = None) -> dict[int, list[FrameType]]:
     """Return the stacks of all threads by `ident`, or only the stack of `thread_id`."""
-    with _lock, _without_collection():
+    with _lock:
         return {ident: stack_from(top) for ident, top in sys._current_frames().items() if thread_id in (None, ident)}
-
-
-@contextmanager
-def _without_collection() -> Iterator[None]:
-    """Pause garbage collection on Python 3.11, where it can deadlock while another thread's frames are built."""
-    must_pause_gc = sys.version_info < (3, 12) and gc.isenabled()
-    if must_pause_gc:
-        gc.disable()
-    try:
-        yield
-    finally:
-        if must_pause_gc:
-            gc.enable()

@@ -134,5 +134,4 @@ def _git(commit, *arguments):
 
 def _export(commit, folder):
     with tarfile.open(fileobj=BytesIO(_git(commit, "archive", commit))) as archive:
-        archive.extraction_filter = lambda member, _: member  # As an argument it needs Python 3.11.4.
-        archive.extractall(folder)
+        archive.extractall(folder, filter="fully_trusted")

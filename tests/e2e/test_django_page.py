@@ -8,7 +8,6 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.harness.django_site import DJANGO_6_PYTHON
 from tests.harness.examples import Example
 from tests.harness.installations import UV, Installation, make_repository
 from tests.servers.base import free_port, wait_until
@@ -30,7 +29,7 @@ def test_quick_start(source, database_url, tmp_path):
     addresses = {"shop_django": database["dbname"], "localhost:6379": f"localhost:{port}"}
     example = Example("django-celery", checkout, addresses, **env, **SHORT_LEASE)
     if source != "installed":
-        installation = Installation(tmp_path / "venv", find_python(DJANGO_6_PYTHON))
+        installation = Installation(tmp_path / "venv")
         (install,) = re.findall(r"^pip install .*", example.readme, re.MULTILINE)
         installation.shell(f"{UV} {install}", cwd=example.folder)
         example.env["PATH"] = f"{installation.bin}{os.pathsep}{os.environ['PATH']}"

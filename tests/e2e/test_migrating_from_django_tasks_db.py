@@ -13,7 +13,7 @@ __all__ = ["role"]  # fixtures
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("python", ["installed", "6", "6-with-backport"], indirect=True)
+@pytest.mark.parametrize("python", ["installed", "5.2", "6-with-backport"], indirect=True)
 def test_tasks_run_unchanged(site, outbox, role, redis_url, tmp_path):  # noqa: F811
     site.settings = {**SETTINGS, "INSTALLED_APPS": [*SETTINGS["INSTALLED_APPS"], "relay.django"]}
     site.manage("migrate")

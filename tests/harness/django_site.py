@@ -20,7 +20,6 @@ from tests.servers.base import run_server
 from tests.servers.pythons import find_python
 
 PROJECT = ROOT / "tests" / "django_project"
-DJANGO_6_PYTHON = "3.13"
 WITH_LIBRARY = {
     "INSTALLED_APPS": [
         "relay.django",
@@ -32,21 +31,21 @@ WITH_LIBRARY = {
 }
 """The settings for the project's other app, which has a model, an admin and jobs."""
 every_django = pytest.mark.parametrize(
-    "python", ["installed", pytest.param("6", marks=pytest.mark.long)], indirect=True
+    "python", ["installed", pytest.param("5.2", marks=pytest.mark.long)], indirect=True
 )
 
 
 @cache
-def _with_django_6(folder, tasks_db):
-    installation = Installation(folder, find_python(DJANGO_6_PYTHON))
-    packages = ["django>=6", tasks_db, "celery", "pytest-asyncio", "pytest-django", "pytest-xdist"]
+def _with_django(folder, *versions):
+    installation = Installation(folder)
+    packages = [*versions, "celery", "pytest-asyncio", "pytest-django", "pytest-xdist"]
     installation.install("--editable", f"{ROOT}[redis]", *packages)
     return installation.bin / "python"
 
 
 @pytest.fixture
 def python(request, tmp_path_factory):
-    """The interpreter of the tests, or one with Django 6, or with the named version of django-tasks.
+    """The interpreter of the tests, or one with Django 5.2, or with the named version of django-tasks.
 
     On Django 6, only django-tasks-db 0.12 brings the backport.
     """
@@ -57,8 +56,11 @@ def python(request, tmp_path_factory):
         installation = Installation(tmp_path_factory.mktemp("backport"))
         installation.install("--editable", f"{ROOT}[redis]", "django<6", name)
         return installation.bin / "python"
-    tasks_db = {"6": "django-tasks-db>=0.13", "6-with-backport": "django-tasks-db==0.12.*"}[name]
-    return _with_django_6(tmp_path_factory.getbasetemp() / f"django-{name}", tasks_db)
+    versions = {
+        "5.2": ("django==5.2.*", "django-tasks", "django-tasks-db>=0.13"),
+        "6-with-backport": ("django>=6", "django-tasks-db==0.12.*"),
+    }
+    return _with_django(tmp_path_factory.getbasetemp() / f"django-{name}", *versions[name])
 
 
 def database_settings(url):

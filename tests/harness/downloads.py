@@ -51,7 +51,7 @@ NPM = {
 }
 CORE = {
     "Java and Maven, from conda-forge unless they are on the PATH": [(java_program,)],
-    "Redis, from conda-forge unless the PATH or a wheel has it": [(redis.find_redis, redis.DEFAULT_VERSION)],
+    "Redis, from conda-forge unless the PATH has it": [(redis.find_redis, redis.DEFAULT_VERSION)],
     "Kafka, from Maven, for its sink": [(maven_jars, *kafka.JARS)],
     "ElasticMQ, from Maven, as a stand-in for SQS": [(maven_jars, elasticmq.JARS)],
 }

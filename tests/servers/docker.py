@@ -15,11 +15,12 @@ import pytest
 
 from tests.servers.base import ServerUnavailable, cache_dir, locked, run_server
 from tests.servers.debian import debian_mirror
-from tests.servers.packages import apt_install, run_quietly
+from tests.servers.packages import apt_install, conda_program, run_quietly
 
 ROOT = Path(__file__).parents[2]
 SUITE = "trixie"
-SLIM = f"debian:{SUITE}-slim"
+PYTHON = "3.15"
+SLIM = f"python:{PYTHON}-slim-{SUITE}"
 IMPORTED = "relay-test-base"
 IMAGE = "relay-test-image"
 BUILD_S = 900.0
@@ -101,7 +102,7 @@ def docker() -> Iterator[Engine]:
 
 @pytest.fixture(scope="session")
 def relay_base(docker: Engine) -> str:
-    """The Debian that the image is built on: Docker's slim one, else one made by debootstrap."""
+    """The base of the image: Docker's slim Python, else a Debian from debootstrap with conda-forge's."""
     if docker.run("image", "inspect", IMPORTED).returncode == 0:  # A new import would void the engine's cache.
         return IMPORTED
     if docker.run("pull", "--quiet", SLIM, timeout=300).returncode == 0:
@@ -139,8 +140,8 @@ def derived_image(docker: Engine, name: str, dockerfile: str, files: dict[str, s
 
 
 def docker_archive() -> Path:
-    """A minimal Debian as a tar archive, which trusts the certificates that this machine trusts."""
-    archive = cache_dir() / "debian" / f"{SUITE}-minbase.tar"
+    """A minimal Debian with Python as a tar archive, which trusts the certificates that this machine trusts."""
+    archive = cache_dir() / "debian" / f"{SUITE}-python{PYTHON}.tar"
     with locked("debootstrap"):
         if archive.exists():
             return archive
@@ -150,6 +151,8 @@ def docker_archive() -> Path:
             options = ["--variant=minbase", "--include=ca-certificates"]
             run_quietly("debootstrap", *options, SUITE, root, debian_mirror())
             shutil.copy("/etc/ssl/certs/ca-certificates.crt", root / "etc" / "ssl" / "machine.crt")
+            python = conda_program("python", "python", PYTHON, "pip")
+            run_quietly("cp", "--archive", f"{python.parents[1]}/.", root / "usr" / "local")
             leavings = ["./var/cache/apt/archives/*.deb", "./var/lib/apt/lists/*"]
             excluded = [f"--exclude={pattern}" for pattern in leavings]
             run_quietly("tar", *excluded, "-C", root, "-cf", f"{folder}/archive", ".")

@@ -1,4 +1,4 @@
-"""Oban for Python, in an environment of its own, because it needs Python 3.12 or later."""
+"""Oban for Python, in an environment of its own."""
 
 from pathlib import Path
 
@@ -17,4 +17,4 @@ PACKAGES = (
 
 def oban_python() -> Path:
     """An interpreter that has Oban. A program must put a placeholder for `erlpack` into `sys.modules`."""
-    return python_with("3.13", "--no-deps", *PACKAGES)
+    return python_with(None, "--no-deps", *PACKAGES)

@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 from tests.servers.base import ServerUnavailable, as_user, cache_dir, downloads, locked
 
 DOWNLOAD_TIMEOUT = 900.0
-OLDEST_JAVA = (17,)
-MAVEN = ("maven", "3.9", "openjdk=21")
+OLDEST_JAVA = (25,)
+MAVEN = ("maven", "3", "openjdk=25")
 CHEAP_JAVA = (
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",

@@ -141,8 +141,7 @@ def _from_maven(version: int) -> Path:
                     packed.open("postgres-linux-x86_64.txz") as file,
                     tarfile.open(fileobj=file, mode="r:xz") as archive,
                 ):
-                    archive.extraction_filter = lambda member, _: member  # As an argument it needs Python 3.11.4.
-                    archive.extractall(folder)
+                    archive.extractall(folder, filter="fully_trusted")
                 Path(folder).chmod(0o755)
                 shutil.copytree(folder, unpacked, symlinks=True)
     return unpacked / "bin"

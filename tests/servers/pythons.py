@@ -11,8 +11,7 @@ from tests.servers.base import cache_dir, downloads, locked
 from tests.servers.debian import debian_root, loaded
 from tests.servers.packages import run_quietly
 
-DEBIAN_SUITES = {"3.13": "trixie", "3.14": "sid", "3.15": "sid"}
-"""No current suite has 3.12."""
+DEBIAN_SUITES = {"3.14": "sid", "3.15": "sid"}
 
 
 def find_python(version: str) -> Path:

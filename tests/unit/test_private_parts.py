@@ -70,27 +70,6 @@ def test_the_check_of_the_configuration_names_the_library(tmp_path: Path):
     assert (done.returncode, f"jsonschema {version('jsonschema')} " in done.stderr) == (2, True), done.stderr
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="later versions have sys.monitoring")
-def test_a_python_without_the_c_function_for_interrupts_lets_a_job_run_to_its_end():
-    program = """
-import ctypes.util
-ctypes.pythonapi = ctypes.PyDLL(ctypes.util.find_library("m"))
-from tests.harness.interrupted import Job, wait_until
-def spins():
-    while not ended:
-        rounds.append(1)
-ended, rounds = False, []
-job = Job(spins)
-wait_until(lambda: rounds)
-job.interrupter.advance()
-rounds.clear()
-wait_until(lambda: len(rounds) > 10)
-ended = True
-job.thread.join()
-assert job.error is None
-"""
-    done = python(program)
-    assert done.returncode == 0, done.stderr
 
 
 def test_a_moved_module_differs_from_a_missing_library():

@@ -7,6 +7,7 @@ import builtins
 import inspect
 import sys
 from collections import ChainMap
+from annotationlib import Format
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -14,15 +15,9 @@ from typing import Any, get_origin
 
 from sinks.local.arguments.codecs import Unreadable
 
-# From Python 3.14, reading annotations evaluates them, which by default fails for a name that is not defined yet.
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
-    annotations_of = partial(inspect.get_annotations, format=Format.FORWARDREF)
-else:
-    signature_of = inspect.signature
-    annotations_of = inspect.get_annotations
+# Reading annotations evaluates them, which by default fails for a name that is not defined yet.
+signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+annotations_of = partial(inspect.get_annotations, format=Format.FORWARDREF)
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ from sinks.basics.events import RELAY_HANDLER
 T = TypeVar("T")
 
 APPLICATION_THRESHOLD: Final = 2000
-"""The garbage collector's threshold once an application is imported, which is Python 3.13's default.
+"""The garbage collector's threshold once an application is imported, which is Python's default.
 
 The relay's own threshold is far higher, which suits its many small objects. An application's garbage may consist of a
 few large objects, which must be collected sooner.

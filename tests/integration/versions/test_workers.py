@@ -19,7 +19,7 @@ VERSIONS = {
     "5.4": (None, "celery[redis]==5.4.*", "kombu==5.4.*", "django==5.0.*", "sqlalchemy==2.0.*", PSYCOPG),
     "5.5": (None, "celery[redis,sqs]==5.5.3", "django==5.1.*", "sqlalchemy==1.4.*", "psycopg2-binary"),
     "5.6": (None, *CELERY_5_6),
-    "newest": ("3.13", "celery[redis,sqs]>=5.7", "django>=6", "sqlalchemy>=2.1", PSYCOPG),
+    "newest": (None, "celery[redis,sqs]>=5.7", "django>=6", "sqlalchemy>=2.1", PSYCOPG),
 }
 """By the version of Celery: that of Python, and the application's packages."""
 CALLS = """
