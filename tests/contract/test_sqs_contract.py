@@ -62,7 +62,7 @@ class StubContract(SqsContract):
 
 
 class TestStandardQueue(StubContract):
-    queue = "orders"
+    queue = "{header.queue:orders}"  # With a fixed name, the sink would refuse to be ordered.
 
 
 class TestFifoQueue(StubContract):

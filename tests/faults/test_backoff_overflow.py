@@ -13,7 +13,7 @@ HIGHEST = 2**31 - 1
 @pytest.mark.parametrize("order", ["none", "key"])
 @pytest.mark.parametrize(("base", "cap_s"), [("1s", 3600), ("300000000s", 300_000_000)])
 def test_the_next_try_is_never_in_the_past(outbox: Outbox, order: str, base: str, cap_s: int) -> None:
-    outbox.configure(order=order, backoff={"base": base, "max": f"{cap_s}s"})
+    outbox.configure(order=order, after_dead="skip", backoff={"base": base, "max": f"{cap_s}s"})
     outbox.broker.script(kinds={"made": "retry"})
     for attempts in (64, 1025, HIGHEST - 1, HIGHEST):
         outbox.insert(max_attempts=HIGHEST, key=f"{attempts}", sink="main")

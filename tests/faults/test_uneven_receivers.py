@@ -23,7 +23,9 @@ from tests.servers.proxy import FaultProxy
 from tests.servers.sqs_answers import Slow
 from tests.servers.webhooks import run_receiver
 
-ORDERS = pytest.mark.parametrize("order", [{}, {"order": "key", "shards": 1}], ids=["unordered", "one shard"])
+JOBS_QUEUE = "{header.queue:jobs}"
+"""A standard queue. With a fixed name, the sink would refuse to be ordered."""
+ORDERS = pytest.mark.parametrize("order", [{"order": "none"}, {"order": "key", "shards": 1}], ids=["unordered", "one shard"])
 
 
 @pytest.fixture
@@ -49,7 +51,7 @@ def sink(request, outbox, receiver, sqs_stub, gate):
     keys = {
         "http": {"url": receiver.url},
         "local": {"handlers": {"*": "jobs:post"}, "concurrency": 4, "batch_messages": 4, "timeout": "1h"},
-        "sqs": {"queue": "jobs", "client": sqs_stub.client},
+        "sqs": {"queue": JOBS_QUEUE, "client": sqs_stub.client},
     }
     return {**PATIENT, "type": request.param, **keys[request.param]}, got
 
@@ -217,7 +219,7 @@ def test_hanging_storage_delays_only_large_messages_and_their_keys(outbox, moto,
 @ORDERS
 def test_hanging_storage_takes_no_slot_of_a_queue(outbox, moto, sqs_stub, order):
     with FaultProxy(LOCALHOST, moto.port) as proxy:
-        queue = {"type": "sqs", "queue": "jobs", "client": sqs_stub.client, "in_flight": 1}
+        queue = {"type": "sqs", "queue": JOBS_QUEUE, "client": sqs_stub.client, "in_flight": 1}
         outbox.configure(
             {"main": queue | order}, large_payloads=Bucket(moto).table(proxy.port, above="10kB"), **PATIENT
         )

@@ -97,7 +97,7 @@ def sqs(sqs_stub: SqsStub) -> tuple[dict[str, Any], Arrived]:
     def arrived() -> set[str]:
         return {entry["MessageAttributes"]["message_id"]["StringValue"] for _, entry in sqs_stub.sent}
 
-    return {"type": "sqs", "queue": "orders", "client": dict(sqs_stub.client)}, arrived
+    return {"type": "sqs", "queue": "{header.no-such-header:orders}", "client": dict(sqs_stub.client)}, arrived
 
 
 @pytest.fixture
