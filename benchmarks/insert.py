@@ -91,7 +91,8 @@ def single_rows(report: Report, here: Stage, postgres: int) -> None:
         )
     # Round by round, because the machine's speed changes within seconds.
     ratio, floor = (
-        statistics.median(map(truediv, cpu_s[table], cpu_s["plain"])) for table in ("relay.outbox", "bare_outbox")
+        statistics.median(map(truediv, cpu_s[table], cpu_s["plain"], strict=False))
+        for table in ("relay.outbox", "bare_outbox")
     )
     # The pass mark finds a regression: it is a quarter above the ratio in docs/reference/benchmarks.md.
     report.add(f"one row against a plain table, PostgreSQL {postgres}", ratio, "times", at_most=2.9)

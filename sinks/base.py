@@ -16,10 +16,8 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Generic, NamedTuple
+from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 from uuid import UUID, uuid4
-
-from typing_extensions import TypeVar
 
 from sinks.contract.options import BadClient as BadClient
 from sinks.contract.options import BadOption as BadOption

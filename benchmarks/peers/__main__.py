@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from benchmarks.deployed import add_release_option
 from benchmarks.peers.contestants import (
@@ -37,8 +36,6 @@ WARM_UP_MESSAGES = 20_000
 JVM_WARM_UP_S = 15
 """The seconds of each warm-up at a steady rate to Kafka. Its JVM compiles for about half a minute in all."""
 STARTED = time.monotonic()
-
-Result = TypeVar("Result", Backlog, Steady)
 
 
 def main() -> None:
@@ -117,7 +114,7 @@ def parse() -> argparse.Namespace:
     return options
 
 
-def medians(
+def medians[Result: (Backlog, Steady)](
     contestants: Sequence[Contestant], rounds: int, measure: Callable[[Contestant], Result]
 ) -> dict[str, Result]:
     """Measure the contestants in turns. Return the median of each field, by contestant."""

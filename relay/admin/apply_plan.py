@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, product
-from typing import Any, Generic, LiteralString, NamedTuple, TypeVar
+from typing import Any, LiteralString, NamedTuple
 
 from relay.admin.ownership import AdoptionRow, OwnedName, Owners, Query, read_adoptions
 from relay.admin.routes import Overlap, RouteRow, new_overlaps
@@ -19,8 +19,6 @@ from relay.config.settings import Settings, SinkSettings
 from relay.errors import UsageError
 
 QueryWithParams = Callable[[LiteralString, dict[str, Any]], list[tuple[Any, ...]]]
-
-T = TypeVar("T", bound="SinkRow | RouteRow | ScheduleRow | AdoptionRow")
 
 
 class SinkRow(NamedTuple):
@@ -43,7 +41,7 @@ class SinkRow(NamedTuple):
         return (self.name,)
 
 
-class RowChange(NamedTuple, Generic[T]):
+class RowChange[T: "SinkRow | RouteRow | ScheduleRow | AdoptionRow"](NamedTuple):
     """A row before and after an apply. `old` is None for an added row, and `new` for a removed one."""
 
     old: T | None
@@ -357,12 +355,14 @@ def overlap(first_pattern: str, second_pattern: str) -> bool:
     return prefixes_agree and suffixes_agree
 
 
-def _changes(old_rows: Iterable[T], new_rows: Iterable[T]) -> list[RowChange[T]]:
+def _changes[T: "SinkRow | RouteRow | ScheduleRow | AdoptionRow"](
+    old_rows: Iterable[T], new_rows: Iterable[T]
+) -> list[RowChange[T]]:
     old = _by_key(old_rows)
     new = _by_key(new_rows)
     changes = [RowChange(old.get(key), new.get(key)) for key in sorted({*old, *new})]
     return [change for change in changes if change.old != change.new]
 
 
-def _by_key(rows: Iterable[T]) -> Mapping[tuple[Any, ...], T]:
+def _by_key[T: "SinkRow | RouteRow | ScheduleRow | AdoptionRow"](rows: Iterable[T]) -> Mapping[tuple[Any, ...], T]:
     return {row.key: row for row in rows}

@@ -108,7 +108,7 @@ def os_user() -> str:
     """Return the operating system's user name, or the user id if it has no name, as in many containers."""
     try:
         return getpass.getuser()
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return str(os.getuid())
 
 

@@ -417,7 +417,7 @@ class Library:
         """Return whether the library has the optional statement `name`."""
         try:
             return bool(self._text(name))
-        except (FileNotFoundError, KeyError):
+        except FileNotFoundError, KeyError:
             return False
 
     def finishing(self) -> Sequence[str]:

@@ -30,7 +30,7 @@ def install_command(extra: str) -> str:
     """
     try:
         source = _source(json.loads(_dist_info("direct_url.json")), extra)
-    except (ValueError, LookupError, TypeError, AttributeError, OSError):  # The record is missing or malformed.
+    except ValueError, LookupError, TypeError, AttributeError, OSError:  # The record is missing or malformed.
         source = None
     if source is None:
         return f"{shlex.join([*_installer(), f'.[{extra}]'])}  # in a checkout of Outbox Relay"

@@ -60,7 +60,7 @@ def timeout_of(app: Any) -> float:
     try:
         if 0 < (seconds := float(setting)) <= 3600:
             return seconds
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass
     raise ConfigError([f"outbox_timeout: expected a number of seconds above 0 and up to 3600, got {setting!r}"])
 

@@ -7,12 +7,9 @@ therefore becomes the horizon only after the end of all transactions that were w
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Generic, TypeVar
-
-Mark = TypeVar("Mark")
 
 
-class CommitHorizon(Generic[Mark]):
+class CommitHorizon[Mark]:
     """Advances a commit horizon. A *mark* is an id or a time that was read from the database.
 
     `next` is the mark that becomes the horizon once the transactions that were writing at that read have ended. It

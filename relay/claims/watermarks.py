@@ -239,7 +239,7 @@ class Watermarks:
             if generation != self.snapshot.generation:
                 return
             if not is_full_scan:
-                new_watermarks = list(map(max, new_watermarks, self.snapshot.after))
+                new_watermarks = list(map(max, new_watermarks, self.snapshot.after, strict=False))
             self.snapshot = self.snapshot._replace(after=tuple(new_watermarks), commit_horizon=commit_horizon)
         self._scan_at = now + SCAN_INTERVAL_S
         if is_full_scan:

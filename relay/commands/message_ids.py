@@ -34,7 +34,7 @@ def parse_identifier(text: str) -> int | UUID:
         return jids.parse(stripped_text) or (
             UUID(stripped_text) if len(stripped_text) >= 32 else ID.convert(stripped_text, None, None)
         )
-    except (ValueError, UsageError):
+    except ValueError, UsageError:
         raise UsageError(
             "expected the id of a message (a whole number), its message_id (a UUID) or its jid (24 hex digits), "
             f'got "{cut(text, 100)}"'

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial, reduce
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -32,7 +32,6 @@ READING_COMMANDS = frozenset({"audit", "doctor", "list", "show", "status", "trac
 DELETING_COMMANDS = frozenset({"cancel", "discard", "erase"})
 """The commands that also refuse a number without a unit that may be meant as days."""
 
-T = TypeVar("T")
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
@@ -128,7 +127,7 @@ def _command_name() -> str | None:
     return context.command.name if context else None
 
 
-def parsed(parse: Callable[[str], T], text: str) -> T:
+def parsed[T](parse: Callable[[str], T], text: str) -> T:
     """Return `parse(text)`. Its `ValueError`, which describes the expected value, becomes `click.BadParameter`."""
     try:
         return parse(text)
@@ -235,7 +234,7 @@ change_options = stacked(
 )
 
 
-def _only_value(_: click.Context, param: click.Parameter, values: tuple[T, ...]) -> T | None:
+def _only_value[T](_: click.Context, param: click.Parameter, values: tuple[T, ...]) -> T | None:
     if any(value != values[0] for value in values[1:]):
         raise UsageError(f"expected {param.opts[0]} once, got it {len(values)} times with different values")
     return values[0] if values else None

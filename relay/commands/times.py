@@ -84,7 +84,7 @@ def _parse_absolute(text: str, future: bool) -> datetime | None:
 def _zone(name: str) -> tzinfo:
     try:
         return ZoneInfo(name) if "/" in name else UTC
-    except (LookupError, ValueError, OSError):
+    except LookupError, ValueError, OSError:
         raise ValueError("a time zone that this machine knows, such as UTC or Europe/Berlin") from None
 
 

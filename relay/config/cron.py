@@ -144,7 +144,7 @@ def expression(cron: str) -> str:
     try:
         parsed = CronSim(" ".join(fields), _ANY_TIME)
         next(parsed)
-    except (CronSimError, StopIteration):
+    except CronSimError, StopIteration:
         raise ValueError("a date that exists: these days never occur in these months") from None
     if len(fields) == 6 and "-7" in fields[-1]:  # The result is parsed again, and six fields require day names.
         days = (day if isinstance(day, tuple) else (day, 0) for day in parsed.weekdays)
@@ -169,7 +169,7 @@ def _check_field(fields: list[str], index: int) -> None:
     test_fields[index] = fields[index]
     try:
         CronSim(" ".join(test_fields), _ANY_TIME)
-    except (CronSimError, ValueError):
+    except CronSimError, ValueError:
         raise ValueError(f"{values} {position}, or *, a list, a rising range or a step of these") from None
     # Cron would take */90 for "every hour".
     if any(int(step) > largest_step for step in re.findall(r"/(\d+)", fields[index])):

@@ -38,7 +38,7 @@ def find(tree: Any, path: KeyPath) -> Any:
             return MISSING
         try:
             value = value[part]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return MISSING
     return value
 

@@ -84,7 +84,7 @@ class Schedule(Frozen):
             return payload
         try:
             return json.loads(payload)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ValueError("valid JSON in a string that begins with { or [") from None
 
     @field_validator("kind", "payload", "key", "headers", "dedupe_key")

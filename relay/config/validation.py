@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Any, Final, TypeVar, get_args, get_origin
+from typing import Any, Final, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
@@ -18,9 +18,6 @@ from relay.config.registry import PlugInError, UnknownPlugIn
 from relay.config.sources import Sources
 from relay.config.values import convert_texts
 from sinks.quantities import ambiguity
-
-M = TypeVar("M", bound=BaseModel)
-T = TypeVar("T")
 
 # Plain wording for pydantic's error types, by prefix, where its own message is too technical.
 _EXPECTED: Final = {
@@ -39,7 +36,7 @@ _EXPECTED: Final = {
 _COLLECTION_ERRORS: Final = frozenset({"dict_type", "list_type", "tuple_type", "model_type", "model_attributes_type"})
 
 
-def build(
+def build[M: BaseModel](
     sources: Sources,
     model: type[M],
     path: KeyPath,
@@ -76,7 +73,7 @@ def build(
     return _build_from_valid_keys(model, values, errors)
 
 
-def build_one_key(sources: Sources, model: type[M], path: KeyPath, key: str) -> M:
+def build_one_key[M: BaseModel](sources: Sources, model: type[M], path: KeyPath, key: str) -> M:
     """Build `model` from one key of the table at `path`. No other key is read, and no other secret is resolved.
 
     Raises:
@@ -87,7 +84,7 @@ def build_one_key(sources: Sources, model: type[M], path: KeyPath, key: str) -> 
     return scratch.checked(build(scratch, model, path, only=(key,)))
 
 
-def plug_in(sources: Sources, path: KeyPath, load: Callable[[str], T]) -> T | None:
+def plug_in[T](sources: Sources, path: KeyPath, load: Callable[[str], T]) -> T | None:
     """Call `load` with the sink type or library name that is configured at `path`, and return its result.
 
     If loading fails, it records the problem and returns None. If there is no string at `path`, it only returns None.
@@ -205,7 +202,9 @@ def _record_unknown_key(sources: Sources, path: KeyPath, valid_names: list[str])
     sources.problem(path, f"a known key ({nearest(key, valid_names)})", f'"{key}"')
 
 
-def _build_from_valid_keys(model: type[M], table: Mapping[str, Any], errors: list[ErrorDetails]) -> M | None:
+def _build_from_valid_keys[M: BaseModel](
+    model: type[M], table: Mapping[str, Any], errors: list[ErrorDetails]
+) -> M | None:
     """Build `model` without the invalid keys or, failing that, from the keys that fit together. None if none do."""
     invalid_keys = {error["loc"][0] for error in errors if error["loc"]}
     valid_values = {key: value for key, value in table.items() if key not in invalid_keys}

@@ -151,7 +151,7 @@ async def _read_parameters(request: Request) -> dict[str, str] | None:
                     text += chunk
                     if len(text) > MAX_FORM_BYTES:
                         return None
-        except (ClientDisconnect, TimeoutError):
+        except ClientDisconnect, TimeoutError:
             return None
     pairs = parse_qsl(text.decode(errors="replace"))
     # A browser changes the line breaks in a field, so a form carries the filter of a list URL-encoded.

@@ -51,6 +51,6 @@ def _arguments(text: str | None) -> str | None:
 def _object(text: str | None) -> dict[str, Any]:
     try:
         value = json.loads(text or "")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return value if isinstance(value, dict) else {}

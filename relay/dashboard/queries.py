@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from queue import Empty, LifoQueue
-from typing import Any, Final, Generic, LiteralString, TypeVar
+from typing import Any, Final, LiteralString
 
 import psycopg
 from psycopg.sql import Composed
@@ -22,7 +22,6 @@ from relay.database.schema import check_version
 from relay.errors import DatabaseTooSlow, DatabaseUnavailable, RelayError
 from relay.runtime.timers import Interval
 
-T = TypeVar("T")
 Row = dict[str, Any]
 
 CONNECTIONS: Final = 4
@@ -130,7 +129,7 @@ def _was_closed_by_server(conn: psycopg.Connection[Any]) -> bool:
 
 
 @dataclass(frozen=True)
-class Panel(Generic[T]):
+class Panel[T]:
     """The data for one part of a page: the `value` that was read, or the error text (`problem`) if the read failed. If
     both are set, the value is the last good one, from an earlier request."""
 
@@ -180,7 +179,7 @@ class PanelReader:
             return None
         return seconds if seconds and seconds > STANDBY_LAG_WARNING_S else None
 
-    def panel(
+    def panel[T](
         self, read: Callable[[BoundedDatabase], T], *, name: str | None = None, primary: bool = False
     ) -> Panel[T]:
         """Call `read` with a pooled connection, and return its result as a `Panel`. A `RelayError` is not raised, but
@@ -198,7 +197,7 @@ class PanelReader:
             self._cache[name] = panel
         return panel
 
-    def _read(self, read: Callable[[BoundedDatabase], T], primary: bool) -> T:
+    def _read[T](self, read: Callable[[BoundedDatabase], T], primary: bool) -> T:
         if self._standby and not primary:
             try:
                 value = self._read_from(self._standby, read)
@@ -211,7 +210,7 @@ class PanelReader:
                 return value
         return self._read_from(self._primary, read)
 
-    def _read_from(self, pool: Pool, read: Callable[[BoundedDatabase], T]) -> T:
+    def _read_from[T](self, pool: Pool, read: Callable[[BoundedDatabase], T]) -> T:
         if pool in self._unavailable:
             raise self._unavailable[pool]
         try:
@@ -223,7 +222,7 @@ class PanelReader:
             raise
 
 
-class BackgroundValue(Generic[T]):
+class BackgroundValue[T]:
     """A value that is too expensive to read in a request. A thread refreshes it on demand, at most once in
     `seconds`."""
 

@@ -5,13 +5,10 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Sequence
-from typing import Generic, NamedTuple, TypeVar
-
-T = TypeVar("T")
-R = TypeVar("R")
+from typing import NamedTuple
 
 
-class Bisection(NamedTuple, Generic[T, R]):
+class Bisection[T, R](NamedTuple):
     """The outcome of `bisect_batch`."""
 
     results: list[R]
@@ -20,7 +17,7 @@ class Bisection(NamedTuple, Generic[T, R]):
     """Each item that failed alone, with its error."""
 
 
-def bisect_batch(
+def bisect_batch[T, R](
     items: Sequence[T],
     work: Callable[[list[T]], R],
     is_refusal: Callable[[Exception], bool],

@@ -75,5 +75,5 @@ def time_of(binary: int) -> datetime:
     """Return the time for a binary `timestamptz`, clamped to the years 1 to 9999."""
     try:
         return datetime.fromtimestamp(us_since_1970(binary) / 1_000_000, UTC)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return FIRST if binary < 0 else LAST

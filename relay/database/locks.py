@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from psycopg import Connection
 from psycopg import errors as pg
@@ -30,11 +30,9 @@ SHARE = 0.1
 
 NoticeCallback = Callable[[str], None]
 """A callback for progress messages, such as the sessions that hold a lock."""
-T = TypeVar("T")
-R = TypeVar("R")
 
 
-def retry_for_locks(
+def retry_for_locks[T](
     work: Callable[[], T],
     database: Database,
     on_notice: NoticeCallback,
@@ -83,7 +81,7 @@ def retry_for_locks(
         ) from error.last_attempt.exception()
 
 
-def in_pieces(
+def in_pieces[T, R](
     database: Database, work: Callable[[Connection[Any], list[T]], R], rows: list[T], *, seconds: float
 ) -> list[R]:
     """Run `work` on rows without waiting for other transactions, such as an open one that writes the same dedupe_key.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tenacity import RetryCallState
 
@@ -11,8 +11,6 @@ from relay.errors import DatabaseTooSlow, DatabaseUnavailable, RelayError, Schem
 from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff, Stopped, last_error, retrying
 from relay.runtime.timers import Interval
-
-T = TypeVar("T")
 
 LOG_INTERVAL_S = 60.0
 """Seconds after which an unchanged database error is logged again."""
@@ -64,7 +62,7 @@ class DatabaseCalls:
         self._failed_read_id: int | None = None
         """The id of the message whose read failed last."""
 
-    def call(self, work: Callable[[], T], step: str) -> T:
+    def call[T](self, work: Callable[[], T], step: str) -> T:
         """Call `work` once, and return its result. A `RelayError` sets `database_error` and `schema_fits`, is logged
         under the name `step`, and is raised again. A success resets both, and the backoff.
         """
@@ -89,7 +87,7 @@ class DatabaseCalls:
         """
         try:
             self._retrying(self.call, write, "settle")
-        except (lost, Stopped):
+        except lost, Stopped:
             return False
         finally:
             self._on_unsettled(None)

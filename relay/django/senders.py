@@ -69,7 +69,7 @@ def is_switched_off() -> bool:
     try:
         # Use `_tasks`, because reading `app.tasks` would finalize the app in every command.
         return all(app.outbox_options(task) is None for task in (None, *app._tasks.values()))
-    except (InvalidMessage, TypeError):  # `celery_problems` reports a wrong option or setting.
+    except InvalidMessage, TypeError:  # `celery_problems` reports a wrong option or setting.
         return False
 
 

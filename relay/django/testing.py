@@ -167,7 +167,7 @@ def _is_call(job: JobFunction[..., Any], message: Message, args: Sequence[Any], 
     defaults = {name: param.default for name, param in parameters.items() if param.default is not param.empty}
     try:
         actual_args = defaults | job.arguments(message)
-    except (JobFailure, Reject):
+    except JobFailure, Reject:
         return args is ANY and kwargs is ANY
     positional_args = () if args is ANY else args
     keyword_args = {} if kwargs is ANY else kwargs

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from functools import lru_cache, update_wrapper
 from inspect import Parameter, isasyncgenfunction, isgeneratorfunction
-from typing import Any, Final, Generic, ParamSpec, Protocol, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Final, Protocol, Self, TypedDict, Unpack, overload
 from uuid import UUID
 
 from relay.errors import InvalidMessage, UsageError
@@ -50,8 +50,6 @@ __all__ = [
     "should_stop",
 ]
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 DEDUPE_SCOPE: Final = "relay.dedupe"
 """If this header is "kind", a message is deduplicated only against messages of the same kind."""
@@ -75,7 +73,7 @@ class BackoffOptions(TypedDict, total=False):
     max: str | float | timedelta
 
 
-class JobFunction(JobDefinition, Generic[P, R]):
+class JobFunction[**P, R](JobDefinition):
     """A function that can be enqueued, as `job` returns it. Calling it runs the function at once."""
 
     def __init__(self, function: Callable[P, R], kind: str, limits: Limits, options: JobOptions) -> None:
@@ -200,11 +198,11 @@ class JobFunction(JobDefinition, Generic[P, R]):
 
 
 class _Decorator(Protocol):
-    def __call__(self, function: Callable[P, R], /) -> JobFunction[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> JobFunction[P, R]: ...
 
 
 @overload
-def job(function: Callable[P, R], /) -> JobFunction[P, R]: ...
+def job[**P, R](function: Callable[P, R], /) -> JobFunction[P, R]: ...
 @overload
 def job(
     *,
@@ -248,7 +246,7 @@ def job(
         InvalidMessage: an option is invalid.
     """
 
-    def decorate(function: Callable[P, R]) -> JobFunction[P, R]:
+    def decorate[**P, R](function: Callable[P, R]) -> JobFunction[P, R]:
         if not (name := kind or getattr(function, "__name__", None)):
             raise UsageError('@job: expected a function with a name, or the keyword argument kind="…"')
         check_names("job", options)

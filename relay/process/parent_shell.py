@@ -22,7 +22,7 @@ def warn_of_parent_shell(parent_pid: int, proc: Path = Path("/proc")) -> None:
         status = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
         has_trap = int(status["SigCgt"], 16) >> (signal.SIGTERM - 1) & 1
         swallows_signals = status["Name"] in SHELLS and (parent_pid == 1 or status["PPid"] == "1") and not has_trap
-    except (OSError, KeyError):  # This is not Linux, or a sandbox hides these fields.
+    except OSError, KeyError:  # This is not Linux, or a sandbox hides these fields.
         return
     if swallows_signals:
         log.warning(

@@ -56,7 +56,7 @@ def read(path: str, offset: int = 0) -> Iterator[Line]:
             try:
                 line = json.loads(raw)
                 is_valid = line["outcome"] in OUTCOMES and line["site"] and line["task"]
-            except (ValueError, TypeError, KeyError):
+            except ValueError, TypeError, KeyError:
                 line = {}
                 is_valid = False
             if is_valid:

@@ -33,14 +33,14 @@ class Counters(NamedTuple):
         rounded = dict(self.rounded)
         for latency, messages in other.rounded.items():
             rounded[latency] = rounded.get(latency, 0) + messages
-        latencies = tuple(map(add, self.latencies, other.latencies))
+        latencies = tuple(map(add, self.latencies, other.latencies, strict=False))
         return Counters(self.delivered + other.delivered, self.failed + other.failed, latencies, rounded)
 
     def minus(self, other: Counters) -> Counters:
         rounded = {
             us: increase for us, messages in self.rounded.items() if (increase := messages - other.rounded.get(us, 0))
         }
-        latencies = tuple(map(sub, self.latencies, other.latencies))
+        latencies = tuple(map(sub, self.latencies, other.latencies, strict=False))
         return Counters(self.delivered - other.delivered, self.failed - other.failed, latencies, rounded)
 
     def latency(self, quantile: float) -> float | None:

@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from inspect import isawaitable, iscoroutine
 from os import PathLike
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from uuid import UUID
 
 from relay.basics.statements import statement
@@ -32,12 +32,11 @@ except ImportError:  # The plug-in must also work if no extra is installed.
 if TYPE_CHECKING:
     from relay.testing.handlers import Host
 
-T = TypeVar("T")
 
-Kind: TypeAlias = str | JobFunction[..., Any]
+type Kind = str | JobFunction[..., Any]
 """A pattern of kinds, or a function with `@job`."""
 
-_Query: TypeAlias = Callable[[SqlCall], Awaitable[Rows]]
+type _Query = Callable[[SqlCall], Awaitable[Rows]]
 """A function that runs a statement, either for the synchronous methods or for the async methods."""
 
 
@@ -305,7 +304,7 @@ async def _read_outbox(query: _Query) -> list[_OutboxRow]:
     return outbox_rows
 
 
-def _run_without_loop(work: Coroutine[Any, Any, T]) -> T:
+def _run_without_loop[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that never suspends. This lets the plain and the async methods share code."""
     try:
         work.send(None)

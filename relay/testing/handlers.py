@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 from contextvars import copy_context
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 from relay.config.load import load as load_settings
 from relay.config.settings import UNROUTED, Settings
@@ -26,9 +26,9 @@ from sinks.local.handlers import Application, NotImportable, load
 from sinks.local.message import Defer, Message, Reject, Retry, Snooze
 from sinks.local.options import LocalOptions
 
-Step: TypeAlias = Callable[[Wait], BaseException | None]
+type Step = Callable[[Wait], BaseException | None]
 """A function that calls a job or a hook, and returns its exception or None. Coroutines are passed to the `Wait`."""
-Host: TypeAlias = Callable[[Step], Awaitable[BaseException | None]]
+type Host = Callable[[Step], Awaitable[BaseException | None]]
 """A function that runs a step to completion, in the thread and on the event loop that suit the test."""
 
 

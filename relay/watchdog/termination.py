@@ -60,7 +60,7 @@ def end_session(primary: Database, server: Database, offender: Overdue) -> bool:
             # Write the audit row first, because a signal cannot be undone. A second watchdog blocks on this insert.
             conn.execute(statement("watchdog/watchdog/begin"))
             record(conn, 1)
-        except (psycopg.errors.UniqueViolation, psycopg.errors.LockNotAvailable):
+        except psycopg.errors.UniqueViolation, psycopg.errors.LockNotAvailable:
             raise AuditedAlready from None
         sql = statement("watchdog/watchdog/end_session")
         params = _termination_params(offender)

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Coroutine, Sequence
 from functools import cache
 from inspect import iscoroutinefunction
-from typing import Any, Final, NamedTuple, TypeAlias, cast
+from typing import Any, Final, NamedTuple, cast
 
 from relay.basics.private_api import private_api
 from relay.errors import NoTransaction, UsageError
@@ -37,7 +37,7 @@ class SqlCall(NamedTuple):
     returns_rows: bool
 
 
-Driver: TypeAlias = Callable[[Any, Sequence[SqlCall], bool], list[Rows] | Coroutine[Any, Any, list[Rows]]]
+type Driver = Callable[[Any, Sequence[SqlCall], bool], list[Rows] | Coroutine[Any, Any, list[Rows]]]
 """A function that runs calls on one library's connection, and returns the rows of each.
 
 Its third argument is True if it must refuse a connection without a transaction.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 from uuid import UUID
 
 from relay.errors import InvalidMessage
@@ -83,10 +83,7 @@ class NewRow(NamedTuple):
     """None for "normal"."""
 
 
-_Item = TypeVar("_Item", Event, Job)
-
-
-def to_message(cls: type[_Item], message: Any, path: str) -> _Item:
+def to_message[Item: (Event, Job)](cls: type[Item], message: Any, path: str) -> Item:
     """Return `message` as a `cls`. The input may be an instance, a mapping of the fields, or a tuple of them.
 
     Raises:
@@ -110,7 +107,7 @@ def to_message(cls: type[_Item], message: Any, path: str) -> _Item:
     )
 
 
-def one_row(function: str, cls: type[_Item], arguments: Mapping[str, Any]) -> list[NewRow]:
+def one_row[Item: (Event, Job)](function: str, cls: type[Item], arguments: Mapping[str, Any]) -> list[NewRow]:
     """Validate the arguments of `publish` or `enqueue` as a `cls`, and return a list with the resulting row.
 
     Raises `InvalidMessage` for an invalid value, and `TypeError`, naming `function`, for an unknown argument.
@@ -122,7 +119,7 @@ def one_row(function: str, cls: type[_Item], arguments: Mapping[str, Any]) -> li
     return [row_of(cls(**arguments))]
 
 
-def many_rows(messages: Any, cls: type[_Item], path: str) -> list[NewRow]:
+def many_rows[Item: (Event, Job)](messages: Any, cls: type[Item], path: str) -> list[NewRow]:
     """Validate each of the `messages` as a `cls`, and return their rows.
 
     Raises `InvalidMessage`, naming `path`, if a message is invalid, or if `messages` is a single message or is not

@@ -10,16 +10,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
 from relay.write.calls import Ids, write
 from relay.write.messages import Event, Job, NewRow, OnDuplicate, Priority, many_rows, one_row
 
-T = TypeVar("T")
-Pending: TypeAlias = Coroutine[Any, Any, T]
-Events: TypeAlias = Iterable[Event | Mapping[str, Any] | tuple[Any, ...]]
-Jobs: TypeAlias = Iterable[Job | Mapping[str, Any] | tuple[Any, ...]]
+type Pending[T] = Coroutine[Any, Any, T]
+type Events = Iterable[Event | Mapping[str, Any] | tuple[Any, ...]]
+type Jobs = Iterable[Job | Mapping[str, Any] | tuple[Any, ...]]
 
 
 class AsyncConnection(Protocol):
@@ -217,7 +216,7 @@ def aenqueue_many(conn: Any, jobs: Jobs, *, require_transaction: bool | None = N
     return _awaitable(conn, many_rows(jobs, Job, "jobs"), list, require_transaction)
 
 
-def _awaitable(
+def _awaitable[T](
     conn: Any, rows: list[NewRow], convert: Callable[[Ids], T], require_transaction: bool | None
 ) -> Pending[T]:
     pending: Pending[T] = write(conn, rows, convert, require_transaction=require_transaction, asynchronous=True)

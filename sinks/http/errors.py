@@ -122,6 +122,6 @@ def retry_after(text: str | None, now: float) -> float:
     try:
         date = parsedate_to_datetime(text)
         seconds = date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0
     return min(max(seconds, 0.0), LONGEST_RETRY_AFTER_S)

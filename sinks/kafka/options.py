@@ -63,7 +63,7 @@ def _only_debezium(value: Any, info: ValidationInfo) -> Any:
 def _connect_schema(text: str | None) -> str | None:
     try:
         is_known = text is None or json.loads(text)["type"] in ("string", "bytes", "int8", "int16", "int32", "int64")
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         is_known = False
     if not is_known:
         raise ValueError('the JSON text of a schema for a text, bytes or an integer, such as {"type":"int64"}')

@@ -498,7 +498,7 @@ def _record_of(message: Any, foreign_kind: str | None, lease: BrokerLease, posit
     value = message.value()
     try:
         raw_headers = message.headers() or ()
-    except (UnicodeDecodeError, SystemError):  # confluent-kafka returns no headers if any name is not UTF-8.
+    except UnicodeDecodeError, SystemError:  # confluent-kafka returns no headers if any name is not UTF-8.
         raw_headers = ()
     for name, content in raw_headers:
         if name in _FIELDS:

@@ -71,7 +71,7 @@ def _hash(created_us: int, name: str | None, value: Any) -> str:
     try:
         text = json.dumps([created_us, name, json.loads(json.dumps(value), parse_float=_number)], sort_keys=True)
     # The value is nested too deeply or has too many digits, so an erasure cannot specify it either.
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         text = ""
     return b32encode(sha256(text.encode()).digest())[:_HASH_LENGTH].decode()
 

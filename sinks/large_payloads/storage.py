@@ -166,7 +166,7 @@ class Storage:
             head = s3.head_object(Bucket=self.bucket, Key=key)
             now = parsedate_to_datetime(head["ResponseMetadata"]["HTTPHeaders"]["date"])
             return bool((now - head["LastModified"]).total_seconds() < FRESH_S)
-        except (ClientError, KeyError, TypeError, ValueError):  # The object is missing, unreadable or undated.
+        except ClientError, KeyError, TypeError, ValueError:  # The object is missing, unreadable or undated.
             return False
 
     @contextmanager

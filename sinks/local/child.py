@@ -59,7 +59,7 @@ class ChildProgram:
             signals.handle(signum, lambda signum, frame: STOP_SIGNAL.note())
         try:
             options: LocalOptions = self._connection.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             return
         self._packages = packages_of(options)
         threading.Thread(target=self._listen, daemon=True).start()
@@ -145,7 +145,7 @@ class ChildProgram:
             self._inbox.put(None)
             # Wait until the relay disconnects, because no thread or `on_stop` hook may outlive the relay.
             self._connection.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             pass
         finally:  # Exit after an unexpected error too, because a child that no longer listens cannot be stopped.
             self._abandon()

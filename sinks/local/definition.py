@@ -123,7 +123,9 @@ class JobDefinition:
 
     def _all_fit(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
         fits = self.plan.fits
-        return all(map(fits, self._positional_names, args)) and all(map(fits, kwargs, kwargs.values()))
+        return all(map(fits, self._positional_names, args, strict=False)) and all(
+            map(fits, kwargs, kwargs.values(), strict=False)
+        )
 
     def _restore_types(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], header: Any

@@ -16,14 +16,12 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from importlib import import_module
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from sinks.local.django_sessions import pool_of, reset_kept_session, reset_returned_sessions, set_up_kept_session
 from sinks.local.running import Interrupted
 from sinks.local.tenants import NO_TENANTS, Tenants, active_tenants, restore_tenants
 
-P = ParamSpec("P")
-T = TypeVar("T")
 DB_MODULE: Final = "django.db"
 """Django may be installed but not used. Until the application imports `django.db`, the only cost for a job is a look-up
 of this name in `sys.modules`.
@@ -33,7 +31,7 @@ of this name in `sys.modules`.
 class SharedThreads(ThreadPoolExecutor):
     """Threads that work for many jobs. A call inherits neither context variables nor a session from an earlier one."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         return super().submit(Context().run, call_with_checks, partial(fn, *args, **kwargs))
 
 
@@ -53,7 +51,7 @@ def _on_connection_created(connection: Any, **_: Any) -> None:
         connection.connect()
 
 
-def call_with_checks(function: Callable[..., T], *arguments: object, keeps_tenant: bool = False) -> T:
+def call_with_checks[T](function: Callable[..., T], *arguments: object, keeps_tenant: bool = False) -> T:
     """Call a function so that it never gets a lost connection, and leaves nothing behind in this thread's connections.
 
     With `keeps_tenant`, a tenant that the function activates stays active after the call.

@@ -14,7 +14,7 @@ from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from inspect import isawaitable
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from sinks.local.django_connections import (
     DB_MODULE,
@@ -25,9 +25,6 @@ from sinks.local.django_connections import (
     thread_connections,
 )
 from sinks.local.running import RUNNING, Interrupted
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _idle_connections: Final[list[list[Any]]] = []
 """The connections that each ended `_OrmThread` has left open, as `CONN_MAX_AGE` asks. A new thread takes one entry, so
@@ -57,7 +54,7 @@ def isolated(function: Callable[..., Any], *, is_async: bool = False, keeps_tena
     return call
 
 
-def _call_with_orm_thread(function: Callable[..., T], *arguments: object) -> T:
+def _call_with_orm_thread[T](function: Callable[..., T], *arguments: object) -> T:
     """Call a synchronous function. It needs the thread if it runs async code with `asyncio.run`."""
     if DB_MODULE not in sys.modules:
         return function(*arguments)
@@ -71,7 +68,7 @@ def _call_with_orm_thread(function: Callable[..., T], *arguments: object) -> T:
                 cleanup.exception()
 
 
-async def _await_with_orm_thread(work: Awaitable[T]) -> T:
+async def _await_with_orm_thread[T](work: Awaitable[T]) -> T:
     thread = _OrmThread()
     try:
         return await work
@@ -98,7 +95,7 @@ class _OrmThread(ThreadPoolExecutor):
         self._executors[self._context] = self
         self._token = asgiref.SyncToAsync.thread_sensitive_context.set(self._context)
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if not self._is_used:
             self._is_used = True
             super().submit(_take_idle_connections)

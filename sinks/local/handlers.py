@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from types import FunctionType
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from sinks.basics.patterns import matches
 from sinks.basics.start_folder import START_FOLDER
@@ -16,8 +16,6 @@ from sinks.local.definition import JobDefinition, Limits
 from sinks.local.message import Message
 from sinks.local.options import HOOKS, LocalOptions
 from sinks.local.tracebacks import describe_error, format_error
-
-T = TypeVar("T")
 
 NO_JOBS: Final = "expected a module with functions that have @job; of a package, list each module"
 
@@ -39,7 +37,7 @@ class Handler(NamedTuple):
     reject_on: tuple[type[BaseException], ...] = ()
 
 
-class HandlerMap(Generic[T]):
+class HandlerMap[T]:
     """Looks up an entry by kind. An exact match wins, and then the first matching pattern. In a pattern, `*` matches
     any characters, and `?` matches one character.
     """
@@ -124,7 +122,7 @@ def _validate_function(name: str, target: Any, argument_count: int) -> Callable[
     try:
         # A decorator may supply arguments, so check the wrapper's signature and not the wrapped function's.
         function_signature = signature_of(function, follow_wrapped=False)
-    except (TypeError, ValueError):  # Some built-in functions have no signature.
+    except TypeError, ValueError:  # Some built-in functions have no signature.
         return function
     try:
         function_signature.bind(*[None] * argument_count)

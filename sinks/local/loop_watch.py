@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import math
-from contextvars import Context
 from typing import Any, Final, NamedTuple
 
 from sinks.basics.events import Events

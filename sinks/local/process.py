@@ -137,7 +137,7 @@ class ChildProcess:
             if not child.wait_for_reply(float("inf")):
                 raise EOFError
             return load_result(child.connection.recv_bytes())
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise ProcessDied(f"its process {self._discard(child)}") from None
         except ValueError:
             self._discard(child)

@@ -147,7 +147,7 @@ def parse(file: Path) -> ast.Module | None:
     try:
         with warnings.catch_warnings(action="ignore"):
             return ast.parse(file.read_bytes())
-    except (SyntaxError, ValueError, OSError, RecursionError):
+    except SyntaxError, ValueError, OSError, RecursionError:
         return None
 
 
@@ -254,7 +254,7 @@ class _ModuleParser:
             return self._constants.get(node.id, UNKNOWN)
         try:
             return ast.literal_eval(node)
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             return UNKNOWN
 
 

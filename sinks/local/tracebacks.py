@@ -203,6 +203,6 @@ def _location(frame: _Frame) -> str:
     path = Path(frame.file)
     try:
         path = path.relative_to(START_FOLDER.path())
-    except (ValueError, OSError):
+    except ValueError, OSError:
         path = Path(*path.parts[-2:])
     return f"{path}:{frame.line}"

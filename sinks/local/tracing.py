@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import ctypes
-import gc
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence, Set
-from contextlib import contextmanager
 from types import CodeType, FrameType
-from typing import Any, Final
+from typing import Final
 
 from sinks.local.safe_points import resume_offsets, safe_points_of
 
@@ -25,7 +22,6 @@ _TOOL_NAME: Final = "outbox-relay"
 _watched_threads: Final[set[TracedThread]] = set()
 _monitored_code: Final[dict[int, tuple[CodeType, frozenset[int]]]] = {}
 """The monitored functions by `id`, each with the offsets that some thread needs."""
-
 
 
 class TracedThread:
@@ -95,6 +91,7 @@ class TracedThread:
         _watched_threads.discard(self)
         _update_monitoring()
 
+
 def _update_monitoring() -> None:
     needed_code: dict[int, tuple[CodeType, frozenset[int]]] = {}
     for code, offsets in (pair for thread in _watched_threads for pair in thread.offsets()):
@@ -115,6 +112,7 @@ def _update_monitoring() -> None:
     ):
         sys.monitoring.restart_events()
 
+
 def _tool_id() -> int:
     # Try 4 and 3 first, because Python reserves the other ids for debuggers, coverage, profilers and optimizers.
     for tool_id in (4, 3, 2, 5):
@@ -124,6 +122,7 @@ def _tool_id() -> int:
         if sys.monitoring.get_tool(tool_id) == _TOOL_NAME:
             return tool_id
     raise RuntimeError("sys.monitoring has no free tool")
+
 
 def _on_instruction(code: CodeType, offset: int) -> object:
     thread: TracedThread | None = getattr(_local, "thread", None)

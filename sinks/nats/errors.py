@@ -49,7 +49,7 @@ def read_json(reply: Msg) -> Mapping[str, Any]:
     """Return a reply's JSON object, or an empty dict if the reply is anything else."""
     try:
         content = json.loads(reply.data.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return content if isinstance(content, dict) else {}
 

@@ -189,5 +189,5 @@ def _is_due_in(entry: bytes, queues: Collection[str]) -> bool:
         if queue not in queues:
             return False
         return due_at is None or due_at.replace(tzinfo=due_at.tzinfo or UTC) <= datetime.now(UTC)
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, RecursionError:
         return False

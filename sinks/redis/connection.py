@@ -105,7 +105,7 @@ class RedisConnection:
 def _peer_address(connection: Any) -> str | None:
     try:
         name = connection._sock.getpeername()  # redis-py has no public API for this.
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
     return str(name[0]) if isinstance(name, tuple) else None
 

@@ -68,7 +68,7 @@ class WorkerRecords(Tracker):
         records = self._read_status_bits(jobs)
         failed_jobs = [job for job, bits in zip(jobs, records, strict=True) if bits & FAILED_BIT]
         errors = dict(zip(failed_jobs, self._read_job_keys(failed_jobs, ""), strict=True))
-        return list(map(self._result, records, map(errors.get, jobs)))
+        return list(map(self._result, records, map(errors.get, jobs), strict=False))
 
     def _key(self, group: int) -> str:
         return f"outbox-relay:pushes:{self._ledger}:{group}:results"

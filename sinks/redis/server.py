@@ -134,5 +134,5 @@ def read_largest_argument(connection: RedisConnection) -> int:
     try:
         settings = redis.Redis(connection_pool=connection.pool).config_get("proto-max-bulk-len")
         return int(settings["proto-max-bulk-len"] or LARGEST_ARGUMENT)
-    except (redis.RedisError, KeyError):
+    except redis.RedisError, KeyError:
         return LARGEST_ARGUMENT

@@ -337,7 +337,7 @@ def _active_job_data(job: bytes) -> Any:
 def _parsed(text: bytes | None) -> Any:
     try:
         return json.loads(text or b"")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -352,6 +352,6 @@ def _time_field(job: bytes | None, name: str) -> float | None:
     try:
         timestamp = _field(job, name)
         seconds = timestamp / 1000 if isinstance(timestamp, int) else float(timestamp)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return None
     return seconds if math.isfinite(seconds) else None

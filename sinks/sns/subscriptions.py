@@ -7,14 +7,12 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from sinks.shared.aws.errors import Cause, Refused
 
 PAGE_SIZE: Final = 100
 """The number of subscriptions in a full response of `ListSubscriptionsByTopic`."""
-
-T = TypeVar("T")
 
 
 class Topics(Protocol):
@@ -87,7 +85,7 @@ class SubscriptionCheck:
         return Verdict.HIDDEN
 
 
-def _unless_hidden(read: Callable[[str], T], arn: str) -> T | None:
+def _unless_hidden[T](read: Callable[[str], T], arn: str) -> T | None:
     """Return `read(arn)`, or None if the sender lacks the permission, or an emulator lacks the call."""
     try:
         return read(arn)

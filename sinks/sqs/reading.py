@@ -93,7 +93,7 @@ def _unwrap_notification(body: str) -> _RawMessage | None:
         return _RawMessage(
             text_of(notification["MessageId"].encode()), time_ms, notification["Message"].encode(), attributes
         )
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
         return None
 
 
@@ -110,5 +110,5 @@ def _unpack(body: bytes, headers: dict[str, Any]) -> bytes:
             headers[REFERENCE] = headers.pop(STORED_SIZE)
         headers |= read_headers(headers.pop(PACKED, "{}"))
         return base64.b64decode(body, validate=True) if is_encoded else body
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         raise Unreadable(f'its attribute "{PACKED}" is no JSON object, or its body is not in base64') from None

@@ -1,6 +1,6 @@
 """The image, built and run by a Docker engine.
 
-Not proven where the engine is one of our own and no registry answers: that it builds on Docker's `python:3.15-slim-trixie`.
+Not proven where the engine is one of our own and no registry answers: that it builds on Docker's slim Python.
 It is then built on a minimal Debian of the same suite, made by debootstrap.
 """
 

@@ -11,7 +11,6 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.harness.examples import Example
 from tests.harness.installations import UV, Installation, make_repository
 from tests.servers.base import free_port, wait_until
-from tests.servers.pythons import find_python
 from tests.servers.redis import run_redis
 
 SHORT_LEASE = {"RELAY_SINKS__TASKS__LEASE": "4s", "RELAY_SINKS__TASKS__SEND_TIMEOUT": "2s"}

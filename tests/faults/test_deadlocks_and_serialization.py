@@ -44,7 +44,7 @@ def test_sessions_that_lock_in_another_order_cost_no_second_sending(outbox: Outb
                     with connection.transaction():
                         for id in ids:
                             connection.execute("update relay.outbox set headers = '{}' where id = %s", [id])
-                except (errors.DeadlockDetected, errors.SerializationFailure):
+                except errors.DeadlockDetected, errors.SerializationFailure:
                     continue
 
     with ExitStack() as stack:

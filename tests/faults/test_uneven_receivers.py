@@ -25,7 +25,9 @@ from tests.servers.webhooks import run_receiver
 
 JOBS_QUEUE = "{header.queue:jobs}"
 """A standard queue. With a fixed name, the sink would refuse to be ordered."""
-ORDERS = pytest.mark.parametrize("order", [{"order": "none"}, {"order": "key", "shards": 1}], ids=["unordered", "one shard"])
+ORDERS = pytest.mark.parametrize(
+    "order", [{"order": "none"}, {"order": "key", "shards": 1}], ids=["unordered", "one shard"]
+)
 
 
 @pytest.fixture

@@ -145,7 +145,7 @@ def metered(tables=GROWING):
         with conn.transaction() if is_alone else nullcontext():
             before = counters(conn)
             execute(cursor, query, *args, **options)
-            meter.note(names, *map(sub, counters(conn), before))
+            meter.note(names, *map(sub, counters(conn), before, strict=False))
         return cursor
 
     with patch.object(psycopg.Cursor, "execute", measure):

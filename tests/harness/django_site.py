@@ -17,7 +17,6 @@ from psycopg.conninfo import conninfo_to_dict
 
 from tests.harness.installations import ROOT, Installation
 from tests.servers.base import run_server
-from tests.servers.pythons import find_python
 
 PROJECT = ROOT / "tests" / "django_project"
 WITH_LIBRARY = {

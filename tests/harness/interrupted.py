@@ -83,7 +83,7 @@ def each_way_to_hold_a_lock(begin):  # noqa: PLR0912
         with LOCK:
             try:
                 {}[n]
-            except (KeyError, ValueError):
+            except KeyError, ValueError:
                 abs(n)
         with LOCK:
             for one in [abs(one) for one in range(3) if one]:

@@ -51,7 +51,7 @@ class Probe:
             with closing(HTTPConnection(self._address, self._ports[get["port"]], spec["timeoutSeconds"])) as connection:
                 connection.request("GET", get["path"], headers=headers)
                 return 200 <= connection.getresponse().status < 400
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
 
 

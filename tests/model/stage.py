@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from tests.harness.redis_clusters import Cluster, run_cluster
 from tests.servers import elasticmq, kafka
@@ -20,13 +19,12 @@ from tests.servers.profile import LOCAL, Profile
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import RedisServer, Sentinel, run_redis, run_redis_sentinel
 
-T = TypeVar("T")
 NEEDS_REDIS = ("stream", "jobs")
 BROKERS = 3
 STARTS_WITHIN_S = 120.0
 
 
-class Restartable(Generic[T]):
+class Restartable[T]:
     """A server that may be killed, and started again on the same data and port.
 
     Args:

@@ -63,7 +63,7 @@ class Iam:
         query = dict(parse_qsl(parts.query))
         try:
             problem = self._problem(query, service, host, expected) if parts.netloc == host else "another host"
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             problem = "not a token of a known key"
         if problem:
             self.refused.append(problem)

@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 import psycopg
@@ -30,7 +30,6 @@ import psycopg
 from tests.servers import forked
 
 LOCALHOST = "127.0.0.1"
-T = TypeVar("T")
 
 
 class ServerUnavailable(Exception):
@@ -58,7 +57,7 @@ allowed_downloads: set[tuple[object, ...]] | None = None
 """What the running test may download, each as a function's name and its arguments. None allows everything."""
 
 
-def downloads(function: Callable[..., T]) -> Callable[..., T]:
+def downloads[T](function: Callable[..., T]) -> Callable[..., T]:
     """Mark a function that downloads something. It then fails in a test whose tier does not list that download."""
 
     @functools.wraps(function)

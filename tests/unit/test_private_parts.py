@@ -70,8 +70,6 @@ def test_the_check_of_the_configuration_names_the_library(tmp_path: Path):
     assert (done.returncode, f"jsonschema {version('jsonschema')} " in done.stderr) == (2, True), done.stderr
 
 
-
-
 def test_a_moved_module_differs_from_a_missing_library():
     with pytest.raises(UnsupportedLibrary, match=r"redis\.moved"), private_api("redis"):
         import_module("redis.moved")

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from relay.adopt.comparison import samples
 from relay.adopt.libraries.table_checks import explain
@@ -20,8 +20,6 @@ from relay.errors import RelayError
 from relay.runtime.terminal import counted
 from sinks.base import SinkUnavailable
 from sinks.contract.takeover import Comparable, Comparison, Difference, Habits
-
-T = TypeVar("T")
 
 TIME_LIMIT_S: Final = 20.0
 SAMPLE_ROWS: Final = 200
@@ -78,7 +76,7 @@ def read_habits(settings: SinkSettings, topics: Sequence[str]) -> Habits | None:
     return _within_time_limit(read, None)
 
 
-def _within_time_limit(work: Callable[[], T], fallback: T) -> T:
+def _within_time_limit[T](work: Callable[[], T], fallback: T) -> T:
     results = [fallback]
     # The client library has a timeout for each request, but none for a whole search.
     thread = threading.Thread(target=lambda: results.append(work()), name="compare", daemon=True)

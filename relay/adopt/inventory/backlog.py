@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg.sql import SQL
@@ -28,8 +28,6 @@ from relay.errors import ActionRequired, RelayError
 from relay.runtime.log import log
 from relay.runtime.timers import Interval, period_s
 from relay.telemetry.source_tables import MOST_COUNTED, Polling, SourceTable, read_source_tables
-
-T = TypeVar("T")
 
 COUNT_INTERVAL_S: Final = 10.0
 """Seconds between counts. A count reaches the stats up to 15 seconds later, through the relay's registration."""
@@ -100,7 +98,7 @@ def count_backlog(
     return Backlog(*row)
 
 
-def search_table(
+def search_table[T](
     search: Callable[[psycopg.Connection[Any], AdoptionSettings], T],
     database: Database,
     adoption: AdoptionSettings,

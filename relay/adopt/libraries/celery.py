@@ -83,7 +83,7 @@ def _decode_body(task: Mapping[str, Any]) -> str | Untranslatable:
         return Untranslatable("its body is compressed")
     try:
         body = b64decode(task["body"], validate=True)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return Untranslatable("its body is not base64")
     parsed = parse(body)
     if isinstance(parsed, Untranslatable):

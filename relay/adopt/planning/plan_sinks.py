@@ -118,7 +118,7 @@ def stand_in(existing: Sources, suggested_sink: Mapping[str, Any], name: str) ->
             **common_settings, client=client, order="none", shards=0, name=name, sink_class=sink_class, options=options
         )
         sink_class(sink.config)
-    except (PlugInError, BadOption, ValueError):
+    except PlugInError, BadOption, ValueError:
         return None
     return None if "${" in options.model_dump_json() else sink
 

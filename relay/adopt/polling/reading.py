@@ -128,7 +128,7 @@ def _build_job(values: Sequence[Any]) -> Job | SkippedJob:
     data = body.encode("utf-8", "surrogateescape") if isinstance(body, str) else bytes(body)
     try:
         headers: Any = {} if headers_json in (None, "", "null") else parse_headers(headers_json)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         headers = None
     job = Job(job_id, queue, kind or "", data, key, run_at, attempts or 0, max_attempts, priority, headers, reserved)
     if isinstance(headers, dict):

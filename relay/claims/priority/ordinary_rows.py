@@ -43,7 +43,7 @@ class OrdinaryRows:
         """Advance the cursors, and set `first_ids`."""
         horizon = view.watermarks.commit_horizon
         shards = range(len(self.cursors))
-        self.cursors = list(map(max, self.cursors, view.watermarks.after))
+        self.cursors = list(map(max, self.cursors, view.watermarks.after, strict=False))
         lagging_cursors = {(shard, False): self.cursors[shard] for shard in shards if self.cursors[shard] < horizon}
         after_ids = {
             (shard, False): max(self.cursors[shard], self._resume_after.get((shard, False), 0)) for shard in shards

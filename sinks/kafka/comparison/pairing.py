@@ -280,7 +280,7 @@ def parsed(data: bytes | None) -> Any:
         return None
     try:
         return _DECODER.decode(data.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return data.decode(errors="backslashreplace")
 
 

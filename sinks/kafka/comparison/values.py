@@ -35,7 +35,7 @@ def meaning(data: bytes | None) -> Any:
     """Return a value that is equal for all spellings of the same JSON. Other bytes are returned as they are."""
     try:
         return _DECODER.decode(data.decode()) if data else data
-    except (ValueError, ArithmeticError, RecursionError):
+    except ValueError, ArithmeticError, RecursionError:
         return data
 
 

@@ -298,7 +298,7 @@ def _encode_with(codec: Codec, data: bytes, *, is_key: bool) -> bytes:
             except Mismatch:
                 continue
         return codec.encode(last_candidate)
-    except (Mismatch, SchemaUnavailable):
+    except Mismatch, SchemaUnavailable:
         raise
     except RecursionError:
         raise Mismatch("it is nested too deeply") from None

@@ -43,7 +43,7 @@ def compiled(pattern: str) -> Callable[[str], object]:
         return lambda text: regex.find(_SURROGATE.sub("\ufffd", text)) is not None
     try:
         return re.compile(pattern, 0 if pattern.startswith("(?u)") else re.ASCII).search
-    except (re.error, ValueError):
+    except re.error, ValueError:
         raise SchemaUnavailable(f"the schema's pattern {pattern[:100]} is no regular expression") from None
 
 

@@ -204,7 +204,7 @@ class ProtobufCodec:
         try:
             url = values.string(fields.pop("@type"))
             descriptor = self._pool.FindMessageTypeByName(url.rpartition("/")[2])
-        except (KeyError, Mismatch):
+        except KeyError, Mismatch:
             raise Mismatch("expected the URL of a message type of the schema", "@type") from None
         packed_message = message_factory.GetMessageClass(descriptor)()
         is_wrapped = descriptor.file.package == "google.protobuf" and fields.keys() == {"value"}

@@ -82,7 +82,7 @@ def parse(text: bytes | str) -> Any:
     """Parse JSON without rounding: a whole number becomes an `int`, any other a `Decimal`. Raises `Mismatch`."""
     try:
         return _DECODER.decode(text if isinstance(text, str) else text.decode())
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise Mismatch("it is not valid JSON, or has a number with thousands of digits") from None
 
 

@@ -169,7 +169,7 @@ class LazyCodec(Codec):
     def codec(self) -> Codec:
         try:
             return resolve_lazy(self._build())
-        except (Mismatch, RecursionError):
+        except Mismatch, RecursionError:
             raise
         except Exception as error:  # noqa: BLE001 - an annotation can be any object
             raise Unreadable(f"its annotation cannot be read: {_type_name(error)}") from None

@@ -6,8 +6,8 @@ import ast
 import builtins
 import inspect
 import sys
-from collections import ChainMap
 from annotationlib import Format
+from collections import ChainMap
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache, partial

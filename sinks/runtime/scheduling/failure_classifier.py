@@ -6,7 +6,7 @@ import math
 import threading
 import time
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sinks.base import Defer, Outcome, Retry, SinkUnavailable
 from sinks.contract.concurrency import AmbiguousFailure, Failed, Result
@@ -19,9 +19,6 @@ LONGEST_DELAY_S: Final = 300.0
 """The maximum delay in seconds before an uncounted retry, unless the destination asks for a longer delay."""
 REMEMBERED: Final = 10_000
 """The maximum number of entries in each cache: failed messages, and destinations."""
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 @dataclass(slots=True)
@@ -113,7 +110,7 @@ class FailureClassifier:
         return previous_failure.first
 
 
-def _remember(entries: dict[K, V], key: K, value: V) -> V:
+def _remember[K, V](entries: dict[K, V], key: K, value: V) -> V:
     """Store an entry as the newest, and drop the oldest if there are too many."""
     entries.pop(key, None)
     entries[key] = value

@@ -6,7 +6,7 @@ import sys
 import threading
 from collections.abc import Callable
 from functools import cached_property, partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 from sinks.base import BadOption, Message, SinkConfig
@@ -27,16 +27,13 @@ MAX_ENTRIES: Final = 10
 DEDUPLICATION_S: Final = 300.0
 """Seconds for which a FIFO queue or topic remembers a `MessageDeduplicationId`."""
 
-AwsOptionsT = TypeVar("AwsOptionsT", bound=AwsOptions)
-ClientT = TypeVar("ClientT", bound=AwsClient)
-
 
 def deduplication_of(name: Template) -> float | None:
     """Return the `Sink.deduplication_s` for a queue or topic name. A final placeholder may expand to `.fifo`."""
     return DEDUPLICATION_S if name.text.endswith((".fifo", "}")) else None
 
 
-class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, ClientT]):
+class AwsSink[AwsOptionsT: AwsOptions, ClientT: AwsClient](ScheduledSink[AwsOptionsT], Referring):
     """A sink that sends up to ten messages in each call, with several calls in flight. boto3's own retries are off:
     only the relay retries.
     """

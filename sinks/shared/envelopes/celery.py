@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
@@ -25,8 +25,6 @@ _LAST_ETA_S: Final = datetime(9999, 12, 29, tzinfo=UTC).timestamp()
 
 DJANGO_TASK: Final = "django_task"
 """The task header that marks a task of Django's tasks framework."""
-
-ModelT = TypeVar("ModelT", bound=BaseModel)
 
 
 class TaskHeaders(BaseModel):
@@ -168,7 +166,7 @@ def _celery_header(message: Message, json_types: Collection[str]) -> Mapping[str
     return header
 
 
-def validate(model: type[ModelT], value: Any, location: str) -> ModelT:
+def validate[ModelT: BaseModel](model: type[ModelT], value: Any, location: str) -> ModelT:
     """Return the value as a `model`, or raise `Unsendable`. `location` names it in errors, with {} for a field's
     path.
     """

@@ -67,7 +67,7 @@ def decode(text: bytes, json_types: Collection[str] | None, location: str) -> An
         return json.loads(
             text.decode(), object_hook=partial(_typed_value, json_types, location) if may_have_types else None
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Unsendable(f"Python cannot read {location}: it is nested too deeply, or a number is too long") from None
 
 
@@ -84,7 +84,7 @@ def _typed_value(json_types: Collection[str] | None, location: str, fields: dict
         )
     try:
         return _KOMBU_TYPES[name](fields["__value__"])
-    except (ValueError, TypeError, AttributeError, ArithmeticError):
+    except ValueError, TypeError, AttributeError, ArithmeticError:
         raise Unsendable(f'"__value__" in {location}: expected a value of the "__type__" {name}') from None
 
 

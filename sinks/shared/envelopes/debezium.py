@@ -69,7 +69,7 @@ class Debezium:
             try:
                 if headers.get(name) is not None:
                     headers[name] = encode(headers[name], column_type)
-            except (ValueError, ArithmeticError, RecursionError):
+            except ValueError, ArithmeticError, RecursionError:
                 raise Unsendable(f'header "{name}" is not a valid {column_type}, as header_types says') from None
         return message._replace(headers=headers)
 

@@ -47,7 +47,7 @@ def is_json(data: bytes) -> bool:
     """Return whether `data` can be the payload of a message."""
     try:
         _CHECKER.decode(data.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 
@@ -59,7 +59,7 @@ def read_event(document: bytes) -> Event:
         members = _members_of(text)
         data = members.pop("data", None)
         attributes = {name: value for name, raw in members.items() if (value := read_headers(raw)) is not None}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Malformed("it is not one JSON object in UTF-8") from None
     stripped_data = None if data is None else data.strip(_SPACE)
     if "data_base64" in attributes:
@@ -115,5 +115,5 @@ def _decode_base64(text: Any) -> bytes:
     try:
         # Without `validate`, Python would skip invalid characters and return wrong data.
         return base64.b64decode("".join(text.split()), validate=True)
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         raise Malformed("its data is not in base64") from None

@@ -86,7 +86,7 @@ def record_of(
         raise Unreadable(f"it is no valid CloudEvent: {error}") from None
     except KeyError as error:
         raise Unreadable(f"it has no {error.args[0]}") from None
-    except (ValueError, TypeError, AttributeError, RecursionError):
+    except ValueError, TypeError, AttributeError, RecursionError:
         raise Unreadable("its message_id, its created_at or its envelope is malformed") from None
     if not (isinstance(kind, str) and 0 < len(kind) <= 255):
         raise Unreadable("its kind does not have 1 to 255 characters")

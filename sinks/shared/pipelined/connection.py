@@ -7,7 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from sinks.base import Batch, Defer, Delivered, Outcome, SinkUnavailable
 from sinks.key_order import BatchOutcomes
@@ -29,10 +29,7 @@ class Encoded(Protocol):
         """The routing key or subject."""
 
 
-EncodedT = TypeVar("EncodedT", bound=Encoded)
-
-
-async def in_slices(messages: Sequence[EncodedT]) -> AsyncIterator[Sequence[EncodedT]]:
+async def in_slices[EncodedT: Encoded](messages: Sequence[EncodedT]) -> AsyncIterator[Sequence[EncodedT]]:
     """Yield a few messages at a time, and let the loop write each slice, so that the broker works meanwhile."""
     for start in range(0, len(messages), SLICE):
         yield messages[start : start + SLICE]
@@ -98,7 +95,7 @@ class Transfer:
             self.outcomes[message.position] = Defer(reason, message.destination)
 
 
-class Connection(ABC, Generic[EncodedT]):
+class Connection[EncodedT: Encoded](ABC):
     """One connection to one server. It is never reopened, and its coroutines run in one `ConnectionLoop`.
 
     The coroutines raise `SinkUnavailable` once the connection has failed.

@@ -15,7 +15,7 @@ import time
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar
 
 from sinks.base import (
     BadClient,
@@ -31,7 +31,7 @@ from sinks.base import (
     SinkUnavailable,
     Unsendable,
 )
-from sinks.shared.pipelined.connection import Connection, EncodedT, Paused, Transfer
+from sinks.shared.pipelined.connection import Connection, Encoded, Paused, Transfer
 from sinks.shared.pipelined.connection_loop import ConnectionLoop
 from sinks.shared.pipelined.options import Address, BrokerOptions
 from sinks.shared.tls_hints import TlsHints
@@ -40,11 +40,9 @@ from sinks.wire import check_not_apart
 NO_TIME: Final = Retry("not sent: no time was left", counted=False)
 
 T = TypeVar("T")
-OptionsT = TypeVar("OptionsT", bound=BrokerOptions)
-ConnectionT = TypeVar("ConnectionT", bound=Connection[Any])
 
 
-class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
+class PipelinedSink[OptionsT: BrokerOptions, EncodedT: Encoded, ConnectionT: Connection[Any]](Sink[OptionsT]):
     """A sink with one `Connection` to any of the servers in its `url`. After a failure, the next call reconnects."""
 
     def __init__(self, config: SinkConfig[OptionsT]) -> None:
@@ -181,7 +179,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         raise SinkUnavailable(reason, unknown=False)
 
 
-async def _publish(
+async def _publish[EncodedT: Encoded](
     connection: Connection[EncodedT], encoded_messages: Mapping[int, EncodedT], transfer: Transfer
 ) -> None:
     for wave in transfer.outcomes.waves():

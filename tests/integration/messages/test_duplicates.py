@@ -193,7 +193,7 @@ def test_an_index_ends_up_fresh_under_load(outbox, order):
                     time.sleep(random.random() / 50)
                     conn.execute("update prices set price = price + 1 where n = %s", [n])
                     conn.commit()
-                except (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected):
+                except psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected:
                     conn.rollback()
 
     outbox.sql(

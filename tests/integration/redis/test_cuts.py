@@ -65,7 +65,7 @@ class Relay:
         if self.stale and self.chance.random() < 0.3:
             try:
                 outcomes = self.sink.send(self.chance.choice(self.stale))
-            except (ClaimRevoked, SinkUnavailable):
+            except ClaimRevoked, SinkUnavailable:
                 return
             assert set(outcomes) == {DELIVERED}
 

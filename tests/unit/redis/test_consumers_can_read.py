@@ -34,7 +34,7 @@ def task_header_refusal(**given):
 def fails(function, *arguments):
     try:
         function(*arguments)
-    except (ValueError, TypeError, AttributeError, ArithmeticError):
+    except ValueError, TypeError, AttributeError, ArithmeticError:
         return True
     return False
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.harness.interrupted import CHECKS
-from tests.servers.packages import conda_program
 from tests.servers.pythons import DEBIAN_SUITES, find_python
 
 ROOT = Path(__file__).parents[3]

@@ -91,7 +91,7 @@ class Tree:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 - applications still have this form
     content: T
 
 

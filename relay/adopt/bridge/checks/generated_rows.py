@@ -158,5 +158,5 @@ def times_in(source: str) -> Iterator[datetime]:
 def _zone_named(name: str) -> tzinfo:
     try:
         return ZoneInfo(name)
-    except (ValueError, KeyError, OSError):  # PostgreSQL knows further spellings.
+    except ValueError, KeyError, OSError:  # PostgreSQL knows further spellings.
         return UTC

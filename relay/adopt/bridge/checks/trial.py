@@ -98,7 +98,7 @@ class Trial:
         """Return whether an expression is valid, and has this type."""
         try:
             return self.type_of(source) == type_name
-        except (psycopg.ProgrammingError, psycopg.DataError):
+        except psycopg.ProgrammingError, psycopg.DataError:
             return False
 
     def any_row(self, condition: Composable) -> Outcome:

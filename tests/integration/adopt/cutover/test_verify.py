@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from confluent_kafka import Producer
@@ -19,7 +19,6 @@ from tests.servers.postgres import every_postgres
 from tests.servers.redis import DEFAULT_VERSION, run_redis_cluster
 from tests.servers.sqs_stub import SqsStub
 
-T = TypeVar("T")
 OF_ANOTHER_SINK = """
 insert into relay.ledger (at, id, created_at, digest, message_id, adoption, sink, kind, destination)
 values (now(), 99, now(), 0, gen_random_uuid(), 'jobs', 'other', 'Send', 'elsewhere')
@@ -28,7 +27,7 @@ values (now(), 99, now(), 0, gen_random_uuid(), 'jobs', 'other', 'Send', 'elsewh
 TAMPERED = [("missing", 2), ("duplicated", 3), ("altered", 5), ("out_of_order", 10)]
 
 
-def tampered(copies: list[T], alter: Callable[[T], T]) -> list[T]:
+def tampered[T](copies: list[T], alter: Callable[[T], T]) -> list[T]:
     """Of twelve jobs in their order: job 2 deleted, 3 doubled, 5 altered, 7 and 10 of one key swapped."""
     jobs = dict(enumerate(copies, 1))
     jobs[5] = alter(jobs[5])

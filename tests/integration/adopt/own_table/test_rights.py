@@ -48,7 +48,7 @@ def able(shop, text):
         try:
             with shop.conn.transaction(force_rollback=True):
                 shop.sql(f"set local role {shop.roles[name]}; {text}")
-        except (psycopg.errors.InsufficientPrivilege, psycopg.errors.WithCheckOptionViolation):
+        except psycopg.errors.InsufficientPrivilege, psycopg.errors.WithCheckOptionViolation:
             continue
         found.add(name)
     return found
