@@ -47,7 +47,7 @@ class Mismatch(Exception):
         self.path = ""
 
 
-class Unreadable(Mismatch):
+class UnreadableAnnotation(Mismatch):
     """An annotation cannot be evaluated, so it says nothing about a value."""
 
 
@@ -172,7 +172,7 @@ class LazyCodec(Codec):
         except Mismatch, RecursionError:
             raise
         except Exception as error:  # noqa: BLE001 - an annotation can be any object
-            raise Unreadable(f"its annotation cannot be read: {_type_name(error)}") from None
+            raise UnreadableAnnotation(f"its annotation cannot be read: {_type_name(error)}") from None
 
     def encode(self, value: Any) -> Any:
         return self.codec.encode(value)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Any, get_origin
 
-from sinks.local.arguments.codecs import Unreadable
+from sinks.local.arguments.codecs import UnreadableAnnotation
 
 # Reading annotations evaluates them, which by default fails for a name that is not defined yet.
 signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
@@ -33,12 +33,12 @@ class Scope:
     """A cache of codecs by class, so that a recursive class reuses its own codec."""
 
     def evaluate(self, text: str) -> Any:
-        """Evaluate a string annotation from the application's source. Raises `Unreadable`."""
+        """Evaluate a string annotation from the application's source. Raises `UnreadableAnnotation`."""
         try:
             return eval(text, {}, self)  # type: ignore[arg-type]  # noqa: S307 - as `typing.get_type_hints` does
         except Exception as error:  # noqa: BLE001 - it may have run an import
             problem = f"its annotation {text} raises {type(error).__name__}: import its names at the top of the module"
-            raise Unreadable(problem, is_other_version=True) from None
+            raise UnreadableAnnotation(problem, is_other_version=True) from None
 
     def __getitem__(self, name: str) -> Any:
         for names in (self.local_names, self.module, vars(builtins)):

@@ -28,7 +28,7 @@ from sinks.local.arguments.codecs import (
     Mismatch,
     TypedDictCodec,
     UnionCodec,
-    Unreadable,
+    UnreadableAnnotation,
     check_same,
     error_path,
     resolve_lazy,
@@ -80,13 +80,13 @@ class Plan:
         """Return whether an argument's JSON can be passed as it is. That includes an annotation that is unreadable."""
         try:
             return raw is None or self._label_and_codec(name)[1].fits(raw)
-        except Unreadable:
+        except UnreadableAnnotation:
             return True
 
     def conform(self, name: str, raw: Any) -> Any:
         """Convert an argument to its annotated type, unless it `fits`. Raises `Mismatch`."""
         if not self.fits(name, raw):
-            with suppress(Unreadable):  # The annotation of a field may be unreadable too.
+            with suppress(UnreadableAnnotation):  # The annotation of a field may be unreadable too.
                 return self.decode(name, raw)
         return PLAIN.decode(raw)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import functools
+import inspect
 import json
 import subprocess
 import sys
@@ -524,7 +525,7 @@ def passing_on(function):
     def calling(*args, tenant=None, **kwargs):
         return function(*args, **kwargs)
 
-    return awaiting if asyncio.iscoroutinefunction(function) else calling
+    return awaiting if inspect.iscoroutinefunction(function) else calling
 
 
 def test_arguments_that_do_not_fit_are_found_below_a_decorator():

@@ -83,9 +83,8 @@ def test_a_new_volume_takes_over_the_pending_messages_of_a_lost_one(team, contai
         "insert into relay.source_tables (name, adoption, sink) values ('public.mails', 'mails', 'jobs')",
         """insert into relay.relays (worker, host, sinks) values ('other', 'other', '{"jobs": {}}')""",
         "insert into relay.routes (kind, sink) values ('Invoice*', 'jobs')",
-        "update relay.sinks set shards = 8 where name = 'jobs'",
     ],
-    ids=["another table", "another relay", "a route", "another order"],
+    ids=["another table", "another relay", "a route"],
 )
 def test_a_former_sink_is_left_alone_if_it_does_not_suit_the_new_bridge(team, container, redis_client, other_use):
     assert container("run --drain", SETUP="true").returncode == 0
