@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from relay.testing.handlers import Host
 
 
-type Kind = str | JobFunction[..., Any]
+Kind = str | JobFunction[..., Any]
 """A pattern of kinds, or a function with `@job`."""
 
 type _Query = Callable[[SqlCall], Awaitable[Rows]]

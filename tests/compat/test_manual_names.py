@@ -87,14 +87,14 @@ def public_modules(source):
 
 
 def public_names(module):
-    """Those in `__all__`; else what the module defines or hands on, without its logger."""
+    """Those in `__all__`; else what the module defines or hands on, without its logger and its type variables."""
     handed_on = re.findall(r"import (\w+) as \1\b", module.source)
     members = module.members.items()
     return module.exports or [
         name
         for name, member in members
         if not name.startswith("_")
-        and name != "log"
+        and name not in ("log", "T")
         and (name in handed_on or not (member.is_alias or member.is_module))
     ]
 

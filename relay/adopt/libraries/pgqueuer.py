@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 
+from psycopg.sql import SQL, Composable
 from pydantic import Field
 
 from relay.adopt.jobs import Content, Job, Parsed, parse
-from relay.adopt.library import Library, LibraryOptions, Place
+from relay.adopt.libraries.sql_parts import part
+from relay.adopt.library import Library, LibraryOptions, Place, Tables
 from sinks.base import BadOption
 
 TIME = "timestamp with time zone"
@@ -23,7 +25,7 @@ class PgQueuer(Library):
     """PgQueuer's adapter. A moved job is deleted from the queue, and logged as "successful"."""
 
     name = "pgqueuer"
-    title = "PgQueuer 1 (Python)"
+    title = "PgQueuer 1 and 2 (Python)"
     runs_first = "larger"
     tables: ClassVar = {"jobs": "pgqueuer", "log": "pgqueuer_log"}
     run_at = "execute_after"
@@ -42,7 +44,7 @@ class PgQueuer(Library):
         },
         "log": {"job_id": "bigint|integer", "entrypoint": "text", "priority": "integer"},
     }
-    other_columns = frozenset({"updated", "status", "dedupe_key", "slot"})
+    other_columns = frozenset({"updated", "status", "dedupe_key", "slot", "cancel_requested"})
     table_prefix = "pgqueuer"
     other_tables = ("*pgqueuer_statistics", "*pgqueuer_schedules")
     changes = (
@@ -56,6 +58,7 @@ class PgQueuer(Library):
 
     def __init__(self, place: Place, options: PgQueuerOptions) -> None:
         super().__init__(place, options)
+        self._has_cancel_requests = False
         if place.table is not None:
             raise BadOption("table", "no such key: PgQueuer has several tables, and prefix names them")
 
@@ -67,6 +70,13 @@ class PgQueuer(Library):
             if name.endswith("pgqueuer") and (schema, f"{name}_log") in tables
         ]
         return [{key: value for key, value in location.items() if value} for location in locations]
+
+    def adapt(self, found: Tables) -> None:
+        self._has_cancel_requests = "cancel_requested" in found.get(self.table, ())
+
+    def names(self) -> Mapping[str, Composable]:
+        reason = part(self, "reason") if self._has_cancel_requests else SQL("null::text")
+        return {**super().names(), "reason": reason}
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         return {**super().privileges(), self.relations()["log"]: "select, insert"}

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import ClassVar
 
-from psycopg.sql import Composable
+from psycopg.sql import SQL, Composable
 
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
-from relay.adopt.libraries.sql_parts import with_parts
-from relay.adopt.library import Library, LibraryOptions
+from relay.adopt.libraries.sql_parts import part, with_parts
+from relay.adopt.library import Library, LibraryOptions, Tables
 
 DEFERS = "procrastinate_periodic_defers"
 
@@ -50,7 +50,7 @@ class Procrastinate(Library):
         "events": {"job_id": "bigint", "type": "procrastinate_job_event_type", "at": "timestamp with time zone"},
         "workers": {"id": "bigint", "last_heartbeat": "timestamp with time zone"},
     }
-    other_columns = frozenset({"queueing_lock", "worker_id"})
+    other_columns = frozenset({"lock_mode", "queueing_lock", "worker_id"})
     table_prefix = "procrastinate_"
     other_tables = (DEFERS,)
     suggested_sink: ClassVar = {"type": "celery"}
@@ -62,6 +62,10 @@ class Procrastinate(Library):
     )
     Options = ProcrastinateOptions
     options: ProcrastinateOptions
+    _has_lock_modes = False
+
+    def adapt(self, found: Tables) -> None:
+        self._has_lock_modes = "lock_mode" in found.get(self.table, ())
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         # Procrastinate's triggers write events, and unlink a deleted job from its schedule.
@@ -69,7 +73,8 @@ class Procrastinate(Library):
         return {**super().privileges(), **trigger_privileges}
 
     def names(self) -> Mapping[str, Composable]:
-        return with_parts(self, super().names(), "reason")
+        steps_aside = part(self, "steps_aside") if self._has_lock_modes else SQL("false")
+        return {**with_parts(self, super().names(), "reason"), "steps_aside": steps_aside}
 
     def locked_first(self) -> Sequence[str]:
         # A trigger writes the events.

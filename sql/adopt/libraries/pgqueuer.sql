@@ -1,5 +1,9 @@
 -- Statements of the library `pgqueuer`. relay/adopt/library.py specifies each of them.
 
+-- name: reason
+-- The reason why queued job j is always skipped, or null. In PgQueuer 2, a job that was cancelled while it ran can be queued for a retry.
+case when j.cancel_requested is not null then 'it is cancelled' end
+
 -- name: take
 -- Follows the rule of PgQueuer's dequeue (pgqueuer/adapters/persistence/qb.py, 1.6): takes queued jobs that are due, by priority,
 -- then id. Concurrency limits apply only in the workers. The jobs of dead workers are left to other workers.
@@ -7,6 +11,7 @@
          j.execute_after as run_at, j.attempts, null::integer as max_attempts, j.priority, j.headers::text as headers
     from {jobs} j
    where j.status = 'queued'
+     and {reason} is null
      and {is_due}
      and %(queues)s::text[] is null
      and (%(kinds)s::text[] is null or j.entrypoint like any (%(kinds)s::text[]))
@@ -34,6 +39,7 @@ select j.id::text as id, null::text as queue, j.entrypoint as kind, coalesce(j.p
        extract(epoch from now() - j.created)::float8 as age
   from {jobs} j
  where j.status = 'queued'
+   and {reason} is null
    and %(queues)s::text[] is null
    and (%(kinds)s::text[] is null or j.entrypoint like any (%(kinds)s::text[]))
  order by j.priority desc, j.id
@@ -52,9 +58,19 @@ select j.entrypoint as kind, null::text as queue,
                  filter (where j.status = 'queued' and j.execute_after < now()))::float8 as oldest,
        null::bigint as recent
   from {jobs} j
- where %(queues)s::text[] is null
+ where (j.status <> 'queued' or {reason} is null)
+   and %(queues)s::text[] is null
    and (%(kinds)s::text[] is null or j.entrypoint like any (%(kinds)s::text[]))
  group by j.entrypoint
+
+-- name: skipped
+select j.entrypoint as kind, null::text as queue, r.reason, count(*) as jobs, min(j.id)::text as example
+  from {jobs} j
+ cross join lateral (select {reason}) r (reason)
+ where j.status = 'queued' and r.reason is not null
+   and %(queues)s::text[] is null
+   and (%(kinds)s::text[] is null or j.entrypoint like any (%(kinds)s::text[]))
+ group by 1, 2, 3
 
 -- name: workers
 -- Lists only workers that hold a job, as idle ones write nothing.

@@ -8,8 +8,12 @@ case when starts_with(j.task_name, 'procrastinate.builtin_tasks.')
      then 'it is a task of Procrastinate itself'
 end
 
+-- name: steps_aside
+-- Since Procrastinate 3.12, a waiting job o whose lock is a mutex holds back no other job until it is due.
+(o.lock_mode = 'mutex' and o.scheduled_at > now()) is true
+
 -- name: take
--- Follows the rule of procrastinate_fetch_job_v2 (procrastinate/sql/schema.sql, 3.10): takes jobs by priority, then id. Among
+-- Follows the rule of procrastinate_fetch_job_v2 (procrastinate/sql/schema.sql, 3.12): takes jobs by priority, then id. Among
 -- jobs with the same lock, only the first is taken, and only while none of them is running.
   select j.id::text as id, j.queue_name::text as queue, j.task_name::text as kind, j.args::text as body, j.lock as key,
          j.scheduled_at as run_at, j.attempts, null::integer as max_attempts, j.priority, null::text as headers
@@ -25,7 +29,7 @@ end
            select from {stored} o
             where o.lock = j.lock
               and (o.status = 'doing'
-                   or o.status = 'todo'
+                   or o.status = 'todo' and not {steps_aside}
                       and (o.priority > j.priority or o.priority = j.priority and o.id < j.id))))
    order by j.priority desc, j.id
    limit %(limit)s

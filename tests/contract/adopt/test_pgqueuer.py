@@ -29,3 +29,17 @@ class TestPgQueuer(PgQueuerSide, Described):
         with self.mover(url) as mover:
             self.move_all(mover)
         assert self.ids(conn) == ids
+
+    def test_a_cancelled_job_that_waits_for_a_retry_stays(self, url: str, conn: Conn) -> None:
+        cancelled, other = self.add(conn, 2)
+        conn.execute("update app_pgqueuer set cancel_requested = now() where id = %s", [cancelled])
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == [other]
+
+    def test_a_table_of_version_1_moves(self, url: str, conn: Conn) -> None:
+        conn.execute("alter table app_pgqueuer drop column cancel_requested")
+        ids = self.add(conn, 2)
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == ids

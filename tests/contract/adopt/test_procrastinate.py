@@ -7,6 +7,7 @@ import sys
 from typing import Any
 
 import psycopg
+import pytest
 
 from tests.contract.adopt.stand_in import Described
 from tests.harness.libraries.procrastinate import ProcrastinateSide
@@ -26,3 +27,16 @@ class TestProcrastinate(ProcrastinateSide, Described):
             self.add(conn, kind=name)
         assert own
         self.check_skipped(url, conn, {"Procrastinate itself": len(own)}, ordinary=1)
+
+    @pytest.mark.parametrize("lock_mode", ["ordered", "mutex", None])
+    def test_only_a_later_mutex_job_lets_its_lock_move(
+        self, url: str, conn: psycopg.Connection[Any], lock_mode
+    ) -> None:
+        self.add(conn, due_in=86400)
+        due = self.add(conn)
+        conn.execute("update procrastinate_jobs set lock = 'a', lock_mode = %s", [lock_mode or "ordered"])
+        if lock_mode is None:
+            conn.execute("alter table procrastinate_jobs drop column lock_mode")
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == (due if lock_mode == "mutex" else [])

@@ -74,7 +74,8 @@ class PgQueuerSide(LibrarySide):
 
     def complete(self, conn: Conn, native_id: str) -> None:
         done = QueryQueueBuilder(self.settings).build_log_job_query()
-        RawCursor(conn).execute(done.encode(), [[int(native_id)], ["successful"], [None]])
+        owners = conn.execute(self._sql("select queue_manager_id from {prefix}pgqueuer where id = %s"), [native_id])
+        RawCursor(conn).execute(done.encode(), [[int(native_id)], ["successful"], [None], list(owners.fetchone())])
 
     def rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
         with conn.cursor(row_factory=dict_row) as cursor:
