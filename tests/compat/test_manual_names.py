@@ -120,9 +120,13 @@ def breakages(old, new):
 
 
 def is_moved_base(found):
-    """griffe takes a base class of ours for removed if its internal module has moved."""
+    """griffe takes a base class for removed if its internal module has moved, or if type parameters imply it."""
     if found.kind is not griffe.BreakageKind.CLASS_REMOVED_BASE:
         return False
+    kept_bases = set(map(str, found.obj.bases))
+    lost_bases = set(map(str, found.old_value)) - kept_bases
+    if found.obj.type_parameters and all(base.startswith("Generic[") for base in lost_bases):
+        return True
     (base,) = found.old_value
     return base.canonical_path.startswith(("relay.", "sinks.")) and str(base) in map(str, found.obj.bases)
 
