@@ -32,7 +32,7 @@ def test_an_occasional_failure_pauses_nothing(outbox, receiver, sqs_stub, failur
     sink = (
         {"type": "http", "url": receiver.url}
         if failure == "HTTP 502"
-        else {"type": "sqs", "queue": "jobs.fifo" if order == "key" else "jobs", "client": sqs_stub.client}
+        else {"type": "sqs", "queue": "{header.queue:jobs}", "client": sqs_stub.client}
     )
     outbox.configure({"main": sink}, order=order, **PATIENT)
     write(outbox, 1500)

@@ -37,9 +37,10 @@ def insert_large(outbox: Outbox, count: int, size: int) -> None:
 
 def test_memory_is_bounded_by_bytes(outbox: Outbox) -> None:
     outbox.configure(batch_messages=500, batch_bytes="4MiB", keep_data=False, send_timeout="5s", lease="20s")
-    insert_large(outbox, 512, MIB // 4)
-    insert_large(outbox, 4, 8 * MIB)
     with outbox.relay() as relay:
+        idle = resident(relay.pid, "VmHWM")
+        insert_large(outbox, 512, MIB // 4)
+        insert_large(outbox, 4, 8 * MIB)
         outbox.wait_until_empty(timeout=60)
         most = resident(relay.pid, "VmHWM")
         small = outbox.insert(1)
@@ -48,7 +49,7 @@ def test_memory_is_bounded_by_bytes(outbox: Outbox) -> None:
     assert max(len(call.ids) for call in calls) <= 16, "4 MiB in pieces of 256 KiB"
     assert len([call for call in calls if len(call.ids) == 1]) >= 4, "what is larger than the limit goes alone"
     assert len(outbox.broker.copies()) == 516 + len(small)
-    assert most < 200 * MIB
+    assert most - idle < 50 * MIB, "the backlog has 160 MiB"
 
 
 def test_who_does_not_send_reads_no_payload(outbox: Outbox) -> None:

@@ -30,6 +30,10 @@ ORDERS = pytest.mark.parametrize(
 )
 
 
+def is_ordered(order):
+    return order["order"] == "key"
+
+
 @pytest.fixture
 def gate():
     event = threading.Event()
@@ -209,13 +213,16 @@ def test_hanging_storage_delays_only_large_messages_and_their_keys(outbox, moto,
         proxy.stall()
         with outbox.relay():
             for _ in range(2):
-                wait_until(lambda: outbox.count() == 12 + bool(order))
+                wait_until(lambda: outbox.count() == 12 + is_ordered(order))
                 write(outbox, 30)
             proxy.resume()
             outbox.wait_until_empty()
     entries = [fields for _, fields in redis_client.xrange("main")]
     assert len({one[b"message_id"] for one in entries}) == len(entries) == 103
-    assert [one[b"payload"] == b"0" for one in entries if one[b"key"] == b"large 0"] == [not order, bool(order)]
+    assert [one[b"payload"] == b"0" for one in entries if one[b"key"] == b"large 0"] == [
+        not is_ordered(order),
+        is_ordered(order),
+    ]
 
 
 @ORDERS
@@ -232,7 +239,7 @@ def test_hanging_storage_takes_no_slot_of_a_queue(outbox, moto, sqs_stub, order)
         proxy.stall()
         with outbox.relay():
             for _ in range(2):
-                wait_until(lambda: outbox.count() == 12 + bool(order))
+                wait_until(lambda: outbox.count() == 12 + is_ordered(order))
                 write(outbox, 30)
             proxy.resume()
             outbox.wait_until_empty()
@@ -242,7 +249,7 @@ def test_hanging_storage_takes_no_slot_of_a_queue(outbox, moto, sqs_stub, order)
 @pytest.mark.parametrize("queue", ["jobs.fifo", "{header.to}.fifo"])
 def test_fifo_groups_keep_their_order_in_an_unordered_sink(outbox, sqs_stub, queue):
     sqs_stub.on_send = lambda call: Slow(1.2 if len(sqs_stub.sends()) % 40 == 3 else 0.01)
-    outbox.configure({"main": {"type": "sqs", "queue": queue, "client": sqs_stub.client}}, **PATIENT)
+    outbox.configure({"main": {"type": "sqs", "queue": queue, "client": sqs_stub.client}}, order="none", **PATIENT)
     write(outbox, 1200, key="(n % 7)::text")
     with outbox.relay():
         outbox.wait_until_empty(timeout=100)
@@ -314,13 +321,13 @@ def test_a_reload_does_not_wait_for_a_running_job(outbox, sink, gate, order):
         wait_until(lambda: len(relay.events("sink_served")) == 2)
         outbox.insert(payload="0", key="slow")
         write(outbox, 100)
-        wait_until(lambda: outbox.count() == 1 + bool(order))
+        wait_until(lambda: outbox.count() == 1 + is_ordered(order))
         assert relay.healthy()
         relay.signal(signal.SIGTERM)
         wait_until(lambda: relay.events("relay_draining"))
         gate.set()
         assert relay.exit_code() == 0
-    assert (got.count("slow"), outbox.count()) == (1, int(bool(order)))
+    assert (got.count("slow"), outbox.count()) == (1, int(is_ordered(order)))
 
 
 @pytest.mark.parametrize("state", ["full", "stopping"])
@@ -410,7 +417,7 @@ def test_names_that_take_long_to_resolve_delay_no_other_endpoint(outbox, receive
     (outbox.folder / "slow_names.py").write_text(SLOW_NAMES)
     endpoints = {f"e{number}": {"url": f"http://e{number}.invalid"} for number in range(40)}
     endpoints["good"] = {"url": f"http://localhost:{receiver.port}"}
-    hooks = {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints}
+    hooks = {"type": "http", "order": "none", "endpoint": "{header.to}", "endpoints": endpoints}
     # The local sink only makes the relay import that module.
     outbox.configure({"main": hooks, "jobs": {"type": "local", "handlers": {"*": "slow_names:unused"}}}, **PATIENT)
     outbox.insert(sink="jobs")
