@@ -435,7 +435,7 @@ def test_priorities_keep_their_shares_behind_a_slow_destination(outbox, receiver
     receiver.answer = lambda request: gate.wait() and (time.sleep(0.05) or 204)
     endpoints = {name: {"url": receiver.url} for name in ("slow", "idle")}
     sink = {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints, "in_flight": 2}
-    outbox.configure({"main": sink}, **PATIENT)
+    outbox.configure({"main": sink}, order="none", **PATIENT)
     for priority in PRIORITIES:
         outbox.insert(300, payload=json.dumps(priority), priority=priority, headers='{"to": "slow"}')
     with outbox.relay():
