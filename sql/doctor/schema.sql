@@ -101,7 +101,7 @@ with tables as (
          select format('%s on relay.%I', privilege, t.relname)
            from tables t cross join unnest(array['select', 'insert', 'update', 'delete']) privilege
           where r.acts_as = 'relay_worker' and t.relkind in ('r', 'p', 'v')
-            and (privilege = 'select' or t.relkind <> 'v' and t.relname not in ('migrations', 'audit', 'actions'))
+            and (privilege = 'select' or t.relkind <> 'v' and t.relname not in ('migrations', 'audit', 'actions', 'ended_sessions'))
             and t.oid not in (select inhrelid from pg_inherits)
             and not has_table_privilege(r.oid, t.oid, privilege)
          union all

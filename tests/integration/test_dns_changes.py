@@ -89,9 +89,11 @@ def name(monkeypatch):
     monkeypatch.setattr(registry, "IDLE_S", 3600)
     with host() as old, host() as new:
         name, look_up = Name(old, new), socket.getaddrinfo
-        monkeypatch.setattr(
-            socket, "getaddrinfo", lambda _host, _port, *rest: look_up(LOCALHOST, name.current.server_port, *rest)
-        )
+
+        def resolve(_host, _port, *rest, **named):
+            return look_up(LOCALHOST, name.current.server_port, *rest, **named)
+
+        monkeypatch.setattr(socket, "getaddrinfo", resolve)
         yield name
 
 

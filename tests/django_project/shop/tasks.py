@@ -4,9 +4,9 @@ import json
 import os
 
 try:
-    from django_tasks import signals, task
-except ImportError:
     from django.tasks import signals, task
+except ImportError:
+    from django_tasks import signals, task
 
 
 def note(**facts):

@@ -148,7 +148,7 @@ def test_what_stays_ready_behind_a_message_that_was_given_up_is_found(relay_data
 @pytest.mark.parametrize("fate", ["delivered", "dead"])
 def test_a_large_message_of_a_stuck_key_has_its_turn(relay_database_url: str, fate: str) -> None:
     """It is known by the time that it is read only that its key is stuck, and that it may be sent."""
-    here = Ordered(relay_database_url, batch_bytes=10_000, backoff={"base": "1h", "max": "1h"})
+    here = Ordered(relay_database_url, after_dead="skip", batch_bytes=10_000, backoff={"base": "1h", "max": "1h"})
     (first,) = here.sink.insert("a", payload='"' + "x" * 50_000 + '"')
     (second,) = here.sink.insert("a")
     assert here.sink.round(here.worker, lambda _: Retry("no")) == [first]

@@ -183,7 +183,8 @@ def test_a_kind_narrows_the_routes(site: Site) -> None:
 
 
 def test_a_fifo_queue_does_not_take_a_replay_for_a_copy(site: Site, sqs_stub: SqsStub) -> None:
-    site.configure(old={"type": "sqs", "queue": "old.fifo", "client": dict(sqs_stub.client), "history": "1d"})
+    queue = {"type": "sqs", "queue": "old.fifo", "order": "none", "client": dict(sqs_stub.client)}
+    site.configure(old={**queue, "history": "1d"})
     site.write(1)
     site.deliver()
     site.run(*REPLAY)

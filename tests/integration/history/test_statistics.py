@@ -24,7 +24,7 @@ select 'main', 'made', s, case when n > 2 then to_json(s) end, case when n <= 2 
     on conflict do nothing;
 insert into relay.dead (id, sink, shard, kind, key, payload, body, headers, message_id, attempts, dedupe_key, error,
                         past_errors, created_at)
-select id, sink, shard, kind, key, payload, body, headers, message_id, 1, dedupe_key, last_error, past_errors, now()
+select id, sink, shard, kind, key, payload, body, headers, message_id, 1, dedupe_key, key, past_errors, now()
   from relay.outbox
     on conflict do nothing;
 insert into relay.stuck_keys (sink, key_hash, key, upto, reason, destination)

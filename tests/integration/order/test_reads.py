@@ -156,7 +156,7 @@ def test_scheduled_messages_take_their_place_among_what_is_due(ordered: MakeSink
 
 
 def test_a_requeued_message_comes_before_later_ones(ordered: MakeSink) -> None:
-    sink = ordered(shards=1, strict=True)
+    sink = ordered(shards=1, strict=True, after_dead="skip")
     worker = sink.worker()
     (bad,) = sink.insert("k")
     sink.round(worker, reject)

@@ -24,8 +24,9 @@ LARGE = {"order": "key", "overlap": True, "batch_messages": 200, "batch_bytes": 
     [
         (KAFKA | {"order": "key"}, 2),
         (STREAM | {"order": "key"}, 2),
-        (KAFKA, 1),
-        (KAFKA | {"overlap": True}, 2),
+        (KAFKA, 2),
+        (KAFKA | {"order": "none"}, 1),
+        (KAFKA | {"order": "none", "overlap": True}, 2),
         (KAFKA | {"order": "key", "overlap": False}, 1),
         (KAFKA | {"order": "key", "workers": 3}, 3),
         (KAFKA | {"order": "key", "rate": "5/s"}, 1),

@@ -255,12 +255,12 @@ def test_a_probe_without_messages_asks_the_broker(worker: Make) -> None:
 @pytest.mark.parametrize("fenced", [False, True])
 @pytest.mark.parametrize("unknown", [False, True])
 def test_an_outage_gives_everything_back_uncounted(worker: Make, order: str, fenced: bool, unknown: bool) -> None:
-    """Only where it may have arrived, and the broker can be asked about that, is the token kept."""
+    """Only where it may have arrived is the token kept."""
     one = worker(raising(SinkUnavailable("it is\ndown", unknown=unknown)), order=order, fenced=fenced)
     one.insert(3)
     one.stopping.stop()  # so that it does not ask again
     assert one.engine.run_once() == 0.0
-    assert one.state() == [(0, int(fenced and unknown), 0)] * 3
+    assert one.state() == [(0, int(unknown), 0)] * 3
     assert one.claimed() == 0
     assert one.circuit.reason == "it is down"
     assert one.broker.did == ["open", "send", "close"]

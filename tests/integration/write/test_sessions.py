@@ -113,7 +113,7 @@ def test_a_message_from_an_event_of_the_session(name, engines, committed):
 
 
 def test_changes_on_two_connections_are_refused_unless_one_has_no_outbox(engines, committed):
-    for other in (engines[1], sa.create_engine("sqlite://")):
+    for other in (engines[1], sa.create_engine("sqlite://", poolclass=sa.NullPool)):
         with orm.Session(other, binds={Order: engines[0]}) as session:
             session.execute(sa.text("create table elsewhere (id int)"))
             session.execute(sa.insert(Order).values(id=1))

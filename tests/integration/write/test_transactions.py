@@ -156,7 +156,7 @@ def test_a_transaction_begun_by_hand_is_one(relay_database_url: str) -> None:
 
 
 def test_other_databases_are_refused() -> None:
-    with sa.create_engine("sqlite://").connect() as conn:
+    with sa.create_engine("sqlite://", poolclass=sa.NullPool).connect() as conn:
         with pytest.raises(UsageError, match=r"expected SQLAlchemy on PostgreSQL .*, got sqlite\+pysqlite"):
             publish(conn, "k", 1)
     with pytest.raises(UsageError, match=r"expected a PostgreSQL database, got sqlite .*'small'"):
