@@ -59,7 +59,7 @@ def test_what_else_status_finds(system: System) -> None:
 
 
 def test_configuration_that_is_invalid(system: System) -> None:
-    system.configure(type="redis-stream", url="redis://:${NO_SUCH_SECRET}@localhost", applied=False)
+    system.configure(type="redis-stream", url="redis://:${NO_SUCH_SECRET}@localhost", order="none", applied=False)
     report = system.doctor()
     assert report.problems == {"configuration_invalid"}
     assert report.one("configuration_invalid", "NO_SUCH_SECRET")["sink"] == "main"
