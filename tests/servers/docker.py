@@ -108,7 +108,8 @@ def relay_base(docker: Engine) -> str:
     if docker.run("pull", "--quiet", SLIM, timeout=300).returncode == 0:
         return SLIM
     with docker_archive().open("rb") as archive:
-        certificates = "ENV PIP_CERT=/etc/ssl/machine.crt"
+        # The Python of conda-forge looks for certificates in the folder where it was installed.
+        certificates = "ENV PIP_CERT=/etc/ssl/machine.crt SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt"
         subprocess.run([*docker.command, "import", "--change", certificates, "-", IMPORTED], stdin=archive, check=True)
     return IMPORTED
 
