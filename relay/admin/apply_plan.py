@@ -41,7 +41,10 @@ class SinkRow(NamedTuple):
         return (self.name,)
 
 
-class RowChange[T: "SinkRow | RouteRow | ScheduleRow | AdoptionRow"](NamedTuple):
+type _Row = SinkRow | RouteRow | ScheduleRow | AdoptionRow
+
+
+class RowChange[T: _Row](NamedTuple):
     """A row before and after an apply. `old` is None for an added row, and `new` for a removed one."""
 
     old: T | None
@@ -355,14 +358,12 @@ def overlap(first_pattern: str, second_pattern: str) -> bool:
     return prefixes_agree and suffixes_agree
 
 
-def _changes[T: "SinkRow | RouteRow | ScheduleRow | AdoptionRow"](
-    old_rows: Iterable[T], new_rows: Iterable[T]
-) -> list[RowChange[T]]:
+def _changes[T: _Row](old_rows: Iterable[T], new_rows: Iterable[T]) -> list[RowChange[T]]:
     old = _by_key(old_rows)
     new = _by_key(new_rows)
     changes = [RowChange(old.get(key), new.get(key)) for key in sorted({*old, *new})]
     return [change for change in changes if change.old != change.new]
 
 
-def _by_key[T: "SinkRow | RouteRow | ScheduleRow | AdoptionRow"](rows: Iterable[T]) -> Mapping[tuple[Any, ...], T]:
+def _by_key[T: _Row](rows: Iterable[T]) -> Mapping[tuple[Any, ...], T]:
     return {row.key: row for row in rows}

@@ -123,9 +123,8 @@ class JobDefinition:
 
     def _all_fit(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
         fits = self.plan.fits
-        return all(map(fits, self._positional_names, args, strict=False)) and all(
-            map(fits, kwargs, kwargs.values(), strict=False)
-        )
+        args_fit = all(map(fits, self._positional_names, args, strict=False))
+        return args_fit and all(map(fits, kwargs, kwargs.values(), strict=True))
 
     def _restore_types(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], header: Any

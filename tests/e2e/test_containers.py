@@ -262,7 +262,7 @@ def test_build_arguments_reach_pip(tools: Tools, certificate: str) -> None:
         line for line in stage.replace("\\\n", "").splitlines() if "CA_CERTIFICATE" in line and "RUN" in line
     ]
     for argument in ("PIP_INDEX_URL", "CA_CERTIFICATE"):
-        assert stage.index(f"ARG {argument}=") < stage.index("\nRUN [ -z")
+        assert f"\n{stage}".index(f"\nARG {argument}=") < stage.index("\nRUN [ -z")
     tools.add("update-ca-certificates", "touch", str(tools.folder / "updated"))
     tools.add("python3", "sh", "-c", "env")
     environment = {

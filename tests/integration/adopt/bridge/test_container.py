@@ -95,6 +95,15 @@ def test_a_former_sink_is_left_alone_if_it_does_not_suit_the_new_bridge(team, co
     assert (list(settings_of(container)["sinks"]), len(jobs(redis_client))) == (["jobs-2"], 40)
 
 
+def test_a_former_sink_with_another_order_is_used_again_with_its_messages(team, container, redis_client):
+    assert container("run --drain", SETUP="true").returncode == 0
+    lose_volume(container)
+    team.relay("adopt", "forget", "jobs")
+    team.sql(f"update relay.sinks set shards = 8 where name = 'jobs'; {PENDING.format('jobs')}; {ADD_JOBS}")
+    assert container("run --drain", SETUP="true").returncode == 0
+    assert (list(settings_of(container)["sinks"]), len(jobs(redis_client))) == (["jobs"], 45)
+
+
 def test_a_shared_sink_that_the_table_has_fed_is_not_taken_over(team, config, container, redis_client):
     team.relay.configure(config.replace("sinks.jobs", "sinks.events").replace('sink = "jobs"', 'sink = "events"'))
     for command in ("run --setup --drain", "adopt forget jobs"):
