@@ -7,7 +7,8 @@
 #
 #   docker build --build-arg PIP_INDEX_URL=https://pypi.example/simple --build-arg CA_CERTIFICATE="$(cat ca.pem)" .
 
-# Debian with Python 3.14 or later and pip. Its packages are not pinned, so a new build gets their security updates.
+# Debian with Python 3.14 or later, pip and ca-certificates. Its packages are not pinned, so a new build gets their
+# security updates.
 ARG BASE=python:3.15-slim-trixie
 
 FROM ${BASE} AS build
