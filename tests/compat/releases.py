@@ -40,9 +40,10 @@ COMMITS = {
     49: "5872017",
     50: "1e2a517",
     51: "7e47af3",
+    52: "d7e9fb0",
 }
 """The commit of each release, by its schema version."""
-CANDIDATES = {51}
+CANDIDATES = {51, 52}
 """The schemas that only a release candidate has had."""
 _RELEASES = {"1.24.3": (50, "657ba02")} | {schema: (schema, commit) for schema, commit in COMMITS.items()}
 RELEASES = dict(sorted(_RELEASES.items(), key=lambda item: item[1][0]))
