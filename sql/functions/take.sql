@@ -264,7 +264,7 @@ create or replace function relay.take_shards(
   skip_shards smallint[] default '{}',
   shared_claims uuid[] default '{}',        -- The shards of these claims count as free. What is in them is skipped:
   skip_keys jsonb default null,             -- their keys, given as the keys of a JSON object,
-  skip_ids bigint[] default null,           -- and their messages without a key.
+  skip_ids bigint[] default null,           -- and their messages without a key. A subquery hashes these, which `= any` does not.
   -- A claim of given shards, which may repeat:
   only_shards smallint[] default null,
   max_ids bigint[] default null,            -- For each shard, the highest id to read.
@@ -309,14 +309,14 @@ begin
                    least((select o.id from relay.outbox o
                            where o.sink = sink and o.shard = slice.shard and o.run_at is null
                              and o.id > coalesce(watermarks[slice.shard + 1], 0)
-                             and (skip_keys is null or not coalesce(skip_keys ? o.key, o.id = any(skip_ids)))
+                             and (skip_keys is null or not coalesce(skip_keys ? o.key, o.id in (select unnest(skip_ids))))
                            order by o.id
                            limit 1),
                          case when (table returned) < watermarks[slice.shard + 1]
                               then (select o.id from relay.outbox o
                                      where o.sink = sink and o.shard = slice.shard and o.run_at is null and o.due_at is not null
                                        and o.id > (table returned)
-                                       and (skip_keys is null or not coalesce(skip_keys ? o.key, o.id = any(skip_ids)))
+                                       and (skip_keys is null or not coalesce(skip_keys ? o.key, o.id in (select unnest(skip_ids))))
                                      order by o.id
                                      limit 1) end) as id
               from generate_series(0, (select s.shards - 1 from relay.shards_if_running(sink) s)) as slice (shard)
@@ -378,7 +378,7 @@ begin
                where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.due_at is not null
                  and r.id > (table returned) and r.id <= least(slice.watermark, slice.max_id)
                  and not only_max_ids and (table returned) < slice.watermark
-                 and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id = any(skip_ids)))
+                 and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id in (select unnest(skip_ids))))
                  and (max_id_by_key is null or r.id <= (max_id_by_key ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
                  and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
                order by r.id
@@ -387,7 +387,7 @@ begin
              (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                 from relay.outbox r
                where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.id > slice.watermark and r.id <= slice.max_id
-                 and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id = any(skip_ids)))
+                 and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id in (select unnest(skip_ids))))
                  and (max_id_by_key is null or r.id <= (max_id_by_key ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
                  and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
                order by r.id
