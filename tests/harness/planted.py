@@ -29,7 +29,7 @@ TESTS = {
         "integration/history/test_replay.py",
         "test_a_replay_has_the_same_ids_and_order_and_says_what_it_is",
     ),
-    "duplicate of the dead": ("integration/write/test_dedupe.py", "test_a_plain_insert_of_a_duplicate_inserts_nothing"),
+    "duplicate of the dead": ("integration/write/test_dedupe.py", "test_a_dead_message_has_no_duplicates"),
     "cancel without a look at claims": (
         "integration/messages/test_cancel.py",
         "test_too_late_for_a_claimed_message_and_its_settle_does_not_wait",

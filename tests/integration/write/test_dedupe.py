@@ -13,6 +13,7 @@ import pytest
 from psycopg import Connection
 
 from relay import enqueue
+from tests.harness.finished_messages import bury
 from tests.harness.notifications import IDLE
 from tests.servers.base import wait_until
 from tests.servers.postgres import every_postgres
@@ -43,6 +44,12 @@ def test_the_function_answers_null(conn: Connection) -> None:
     assert isinstance(value(conn, ENQUEUE), UUID)
     assert value(conn, ENQUEUE) is None
     conn.execute("delete from relay.outbox")
+    assert isinstance(value(conn, ENQUEUE), UUID)
+
+
+def test_a_dead_message_has_no_duplicates(conn: Connection) -> None:
+    bury(conn, 1)
+    conn.execute("update relay.dead set kind = 'Send', dedupe_key = 'd'")
     assert isinstance(value(conn, ENQUEUE), UUID)
 
 

@@ -117,7 +117,7 @@ def test_a_sink_with_another_order_gets_rows_only_if_it_goes_to_the_same_broker(
     url = other_redis[0] if is_elsewhere else redis_url
     with pod(team, first_config) as first:
         first.wait_for(200)
-        with pod(team, config.replace(f'"{redis_url}"', f'"{url}"\norder = "key"')):
+        with pod(team, config.replace(f'"{redis_url}"', f'"{url}"\norder = "none"')):
             wait_until(lambda: reasons(team) or team.sql(UNSENT) == [(0,)])
             assert team.sql(UNSENT) == [(20 if is_elsewhere else 0,)]
 
