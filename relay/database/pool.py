@@ -109,8 +109,12 @@ class Pool:
         with self._lock:
             self._idle[database] = user
             self._adjust_busy_count(user, -1)
-            if database.is_open:
+            if database.is_open and self._is_locked_out:
                 self._is_locked_out = False
+                # The refusals may have come from an outage, and an adoption can take long to try again. At a limit of
+                # connections, they will recur.
+                self._refused_at = -math.inf
+                self._refused_outsiders.clear()
             self._make_room()
             self._grant()
 

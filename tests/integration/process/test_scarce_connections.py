@@ -1,8 +1,13 @@
 """A relay delivers with the few connections that its role may have, whoever took them first."""
 
+from contextlib import closing
+
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from relay.database.connection import Database
+from relay.database.pool import Pool, PooledDatabase
+from relay.errors import ConnectionRefused
 from tests.contract.entries.conftest import Entry
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
@@ -81,3 +86,21 @@ def test_the_pool_gives_up_the_connections_that_a_bridge_needs(outbox, role):
         assert outbox.end_sessions("adopt")
         entry.write(10)
         entry.expect("good")
+
+
+def test_after_an_outage_the_pool_does_not_wait_for_an_adoption_to_try_again(outbox, role):
+    url = make_conninfo(outbox.url, user=role)
+    pool = Pool(lambda: Database(url, is_shared=True), 4)
+    adoption = Database(url, on_attempt=pool.note_attempt)
+    first, second = (PooledDatabase(pool, sink, f"outbox-relay {sink}/0", 60) for sink in "ab")
+    outbox.sql(f"alter role {role} nologin")
+    for user in (first, adoption):
+        with pytest.raises(ConnectionRefused):
+            user.query("select 1")
+    assert pool.needs_room
+    outbox.sql(f"alter role {role} login")
+    with closing(first), closing(second):
+        first.query("select 1")
+        assert not pool.needs_room
+        with first.pinned():
+            assert second.query("select 1") == [(1,)]
