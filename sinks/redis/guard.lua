@@ -8,6 +8,9 @@
 --
 -- Returns: {the number of listed replicas to wait for, the script's reply}; or the error EVICTING.
 
+-- With `lua-replicate-commands no`, Redis 6 would otherwise refuse every write after INFO.
+if redis.replicate_commands then redis.replicate_commands() end
+
 -- A section of INFO; empty if the server hides it.
 local function info(section)
   -- Where possible, ask first: a denied command counts as a security event.

@@ -74,6 +74,11 @@ def test_every_type_of_sink_refuses_only_a_server_that_is_seen_to_evict(version)
                     assert send(sink) == [DELIVERED]
 
 
+def test_the_check_lets_a_server_that_replicates_whole_scripts_write():
+    with run_redis(DEFAULT_VERSION, "--lua-replicate-commands", "no") as server, sidekiq(server.url) as sink:
+        assert send(sink) == [DELIVERED]
+
+
 def test_only_the_streams_of_a_cluster_s_evicting_node_wait():
     with run_cluster() as cluster, streams(cluster.url) as sink, cluster.nodes[1].client() as client:
         limit_memory(client)
