@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from sinks.base import DELIVERED, Defer, Outcome, SinkUnavailable
 from sinks.kafka.batch_state import BatchLimits, BatchState, Wave
-from sinks.kafka.client import LARGEST_RECORD_BYTES, UNREPORTED, DeliveryReport, KafkaClient, KafkaRecord, Refused
+from sinks.kafka.client import UNREPORTED, DeliveryReport, KafkaClient, KafkaRecord, Refused, largest_record
 from sinks.kafka.errors import ErrorClass, deferral, describe, error_class, log, outcome_alone, reject, too_large
 from sinks.kafka.topics import Admin, TopicCache
 from sinks.key_order import AFTER_FAILURE
@@ -60,12 +60,15 @@ class ReportClassifier:
         batch_bytes = int(self.options["batch.size"])
         if all(record.size <= batch_bytes for record in state.records if isinstance(record, KafkaRecord)):
             return
-        # Read each limit anew, because an operator may have raised it in order to requeue the message.
-        limit_of = cache(self.topics.current_limit)
+        current_limit = cache(self.topics.current_limit)
         for position in state.outcomes.undecided():
             record = state.record(position)
             value_bytes = len(record.value or b"")
-            if value_bytes > batch_bytes and (limit := limit_of(record.topic)) and value_bytes > limit:
+            if value_bytes <= batch_bytes or not _exceeds(value_bytes, self.topics.limit(record.topic)):
+                continue
+            # Read the limit anew, because an operator may have raised it in order to requeue the message.
+            limit = current_limit(record.topic)
+            if _exceeds(value_bytes, limit):
                 state.outcomes[position] = reject(
                     record.size, f"topic {record.topic} takes {limit} (max.message.bytes)"
                 )
@@ -154,8 +157,7 @@ class ReportClassifier:
         alone = alone or len(record.value or b"") >= int(self.options["batch.size"])
         match error_class(error):
             case ErrorClass.BAD_RECORD if isinstance(report, Refused):
-                limit = f"{self.options.get('message.max.bytes', LARGEST_RECORD_BYTES)} (message.max.bytes)"
-                return reject(record.size, f"this client takes {limit}")
+                return reject(record.size, f"this client takes {largest_record(self.options)} (message.max.bytes)")
             case ErrorClass.BAD_RECORD if alone:
                 max_bytes = self.topics.limit(record.topic)
                 limit = "less" if max_bytes is None else f"{max_bytes} (max.message.bytes)"
@@ -182,3 +184,7 @@ class ReportClassifier:
                 text = "topic %s refuses record batches of %d bytes; batch.size is lowered to %d"
                 log.info(text, topic, old_size, new_size, code="kafka_batches_smaller")
                 self.options["batch.size"] = new_size
+
+
+def _exceeds(size: int, limit: int | None) -> bool:
+    return limit is not None and size > limit

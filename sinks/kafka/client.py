@@ -36,6 +36,13 @@ LARGEST_RECORD_BYTES: Final = 100_000_000
 """
 
 
+def largest_record(options: Mapping[str, Any]) -> int:
+    """Return the `message.max.bytes` of a producer with these librdkafka options."""
+    # librdkafka does not refuse a record that exceeds its whole queue. It reports a full queue for ever.
+    queue_bytes = int(options["queue.buffering.max.kbytes"]) * 1024
+    return min(int(options.get("message.max.bytes", LARGEST_RECORD_BYTES)), queue_bytes)
+
+
 class KafkaRecord(NamedTuple):
     """A Kafka record: the arguments of `produce`, and its size."""
 
@@ -99,7 +106,7 @@ class KafkaClient:
     """
 
     def __init__(self, options: Mapping[str, Any], *, alone: bool = False) -> None:
-        options = {"message.max.bytes": LARGEST_RECORD_BYTES, **options}
+        options = {**options, "message.max.bytes": largest_record(options)}
         if alone:
             options["batch.num.messages"] = 1
         self.fatal: Any | None = None

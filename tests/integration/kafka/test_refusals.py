@@ -11,6 +11,7 @@ import pytest
 from confluent_kafka.admin import AclOperation, ResourcePatternType, ResourceType
 
 from sinks.base import DELIVERED, Defer, Message, Outcome, Reject, Retry, SinkUnavailable
+from sinks.kafka.topics import Admin
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch, message
 from tests.harness.clock import ENDLESS_S
@@ -77,6 +78,24 @@ def test_a_raised_limit_applies_to_a_running_sink(kafka):
         assert isinstance(sink.send(batch(large))[0], Reject)
         kafka.alter_topic(topic, max_message_bytes=8_000_000)
         wait_until(lambda: sink.send(batch(large)) == [DELIVERED])
+
+
+def test_records_that_fit_the_known_limit_cost_no_further_request(kafka, monkeypatch):
+    asked = []
+    read = Admin.options
+    monkeypatch.setattr(Admin, "options", lambda admin, topic: asked.append(topic) or read(admin, topic))
+    topic = kafka.new_topic()
+    with opened(kafka.client, topic, batch_size=16_384) as sink:
+        for number in range(3):
+            assert sink.send(batch([message(number, payload=None, body=bytes(20_000))])) == [DELIVERED]
+    assert asked == [topic]
+
+
+def test_a_record_that_exceeds_the_producer_s_queue_is_dead_and_no_outage(kafka):
+    topic = kafka.new_topic(max_message_bytes=8_000_000)
+    with opened(kafka.client, topic, queue_buffering_max_kbytes=1500, timeout=15) as sink:
+        large, small = sink.send(batch([message(1, payload=None, body=bytes(2_000_000)), message(2)]))
+    assert (type(large), small) == (Reject, DELIVERED)
 
 
 def test_batches_that_a_topic_refuses_are_made_smaller(kafka: KafkaCluster) -> None:
