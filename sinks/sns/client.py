@@ -51,6 +51,15 @@ class SnsClient(AwsClient):
         """Return a topic's first 100 subscriptions. Raises `AwsError`."""
         return list(self._query(self.boto.list_subscriptions_by_topic, TopicArn=arn)["Subscriptions"])
 
+    def may_have_subscriber(self, arn: str) -> bool:
+        """Return whether the first page of a topic's subscriptions has a confirmed one, or another page follows. Raises
+        `AwsError`.
+        """
+        page = self._query(self.boto.list_subscriptions_by_topic, TopicArn=arn)
+        # An unconfirmed subscription has a word in place of its ARN.
+        is_any_confirmed = any(one["SubscriptionArn"].startswith("arn:") for one in page["Subscriptions"])
+        return is_any_confirmed or bool(page.get("NextToken"))
+
     def _address_of(self, name: str) -> str:
         return name
 

@@ -14,7 +14,7 @@ from sinks.shared.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
 from sinks.shared.aws.options import LARGEST
 from sinks.sns.client import DEFAULT_LIMIT, SnsClient, size_limit
 from sinks.sns.options import SnsOptions
-from sinks.sns.subscriptions import has_archive, has_subscriber
+from sinks.sns.subscriptions import has_archive
 
 _kind: Final = partial(BuiltInKind.on_page, "sns")
 
@@ -70,7 +70,7 @@ def examine_topic(client: SnsClient, options: SnsOptions, arn: str, backlog: Bac
                     size_arguments = ("--attribute-name", "MaximumMessageSize", "--attribute-value", str(needed_limit))
                     yield SIZE.found(summary, aws("set-topic-attributes", "--topic-arn", arn, *size_arguments))
         permission_hint = 'the subscriptions of topic "%s" need sns:ListSubscriptionsByTopic (%s)'
-        if not (options.allow_loss or has_subscriber(client.subscriptions(arn)) or has_archive(attributes)):
+        if not (options.allow_loss or client.may_have_subscriber(arn) or has_archive(attributes)):
             command = aws("subscribe", "--topic-arn", arn, "--protocol", "sqs", "--notification-endpoint", "QUEUE_ARN")
             yield NO_SUBSCRIPTION.found(f'topic "{name}" has no confirmed subscription', command)
     except AwsError as error:

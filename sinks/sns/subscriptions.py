@@ -5,14 +5,14 @@ from __future__ import annotations
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import Final, Protocol
 
 from sinks.shared.aws.errors import Cause, Refused
 
-PAGE_SIZE: Final = 100
-"""The number of subscriptions in a full response of `ListSubscriptionsByTopic`."""
+DENIAL_TTL_S: Final = 300.0
+"""Seconds for which a denied call is not repeated."""
 
 
 class Topics(Protocol):
@@ -20,26 +20,18 @@ class Topics(Protocol):
 
     def attributes(self, arn: str) -> Mapping[str, str]: ...
 
-    def subscriptions(self, arn: str) -> Sequence[Mapping[str, str]]: ...
+    def may_have_subscriber(self, arn: str) -> bool: ...
 
 
 class Verdict(Enum):
-    """What a topic does with a message."""
+    """What a topic does with a message. One that hides its settings is taken to keep it."""
 
     DROPS = auto()
     KEEPS = auto()
-    HIDDEN = auto()
 
 
-INTERVALS_S: Final = {Verdict.DROPS: 1.0, Verdict.KEEPS: 10.0, Verdict.HIDDEN: 300.0}
+INTERVALS_S: Final = {Verdict.DROPS: 1.0, Verdict.KEEPS: 10.0}
 """Seconds until a topic is read again. AWS throttles `ListSubscriptionsByTopic` at 30 calls a second."""
-
-
-def has_subscriber(subscriptions: Sequence[Mapping[str, str]]) -> bool:
-    """Return whether the first page of a topic's subscriptions has a confirmed one, or the next page may."""
-    # An unconfirmed subscription has a word in place of its ARN.
-    is_any_confirmed = any(subscription["SubscriptionArn"].startswith("arn:") for subscription in subscriptions)
-    return is_any_confirmed or len(subscriptions) >= PAGE_SIZE
 
 
 def has_archive(attributes: Mapping[str, str]) -> bool:
@@ -53,6 +45,8 @@ class SubscriptionCheck:
         self._topics = topics
         self._verdicts: dict[str, tuple[Verdict, float]] = {}
         """Each topic's verdict, and the monotonic time at which it expires."""
+        self._hidden_until: dict[tuple[Callable[[str], object], str], float] = {}
+        """The monotonic time until which a call is not repeated for a topic."""
         self._locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
     def drops(self, arn: str) -> bool:
@@ -70,28 +64,28 @@ class SubscriptionCheck:
             return verdict is Verdict.DROPS
 
     def _judge(self, arn: str) -> Verdict:
-        subscriptions = _unless_hidden(self._topics.subscriptions, arn)
-        if subscriptions is not None and has_subscriber(subscriptions):
+        has_subscriber = self._unless_hidden(self._topics.may_have_subscriber, arn)
+        if has_subscriber:
             return Verdict.KEEPS
-        attributes = _unless_hidden(self._topics.attributes, arn)
+        attributes = self._unless_hidden(self._topics.attributes, arn)
         if attributes is None:
             may_have_archive = arn.endswith(".fifo")
-            return Verdict.HIDDEN if subscriptions is None or may_have_archive else Verdict.DROPS
-        if has_archive(attributes):
-            return Verdict.KEEPS
-        # The count is the second choice, because emulators leave it at 0.
-        if subscriptions is not None or attributes.get("SubscriptionsConfirmed") == "0":
-            return Verdict.DROPS
-        return Verdict.HIDDEN
+            return Verdict.KEEPS if has_subscriber is None or may_have_archive else Verdict.DROPS
+        if has_subscriber is None:
+            # The count is the second choice, because emulators leave it at 0.
+            has_subscriber = attributes.get("SubscriptionsConfirmed") != "0"
+        return Verdict.KEEPS if has_subscriber or has_archive(attributes) else Verdict.DROPS
 
-
-def _unless_hidden[T](read: Callable[[str], T], arn: str) -> T | None:
-    """Return `read(arn)`, or None if the sender lacks the permission, or an emulator lacks the call."""
-    try:
-        return read(arn)
-    except KeyError:
-        return None
-    except Refused as error:
-        if error.cause in (Cause.DENIED, Cause.CONTENT, Cause.OTHER):
+    def _unless_hidden[T](self, read: Callable[[str], T], arn: str) -> T | None:
+        """Return `read(arn)`, or None if the sender lacks the permission, or an emulator lacks the call."""
+        if time.monotonic() < self._hidden_until.get((read, arn), 0.0):
             return None
-        raise
+        try:
+            return read(arn)
+        except KeyError:
+            pass
+        except Refused as error:
+            if error.cause not in (Cause.DENIED, Cause.CONTENT, Cause.OTHER):
+                raise
+        self._hidden_until[read, arn] = time.monotonic() + DENIAL_TTL_S
+        return None

@@ -118,7 +118,7 @@ def test_messages_wait_while_their_topic_has_no_subscription(moto, monkeypatch):
         assert list(sink.examine(Backlog(destinations=(topic,)), 30)) == []
 
 
-def topic_answers(subscriptions, attributes):
+def topic_answers(subscriptions, attributes, next_page=""):
     """Answer with these subscriptions' ARNs and these attributes. None denies the call."""
 
     def answer(request):
@@ -126,7 +126,7 @@ def topic_answers(subscriptions, attributes):
             return ACCEPTED
         if b"Action=ListSubscriptionsByTopic" in request.body and subscriptions is not None:
             members = "".join(f"<member><SubscriptionArn>{arn}</SubscriptionArn></member>" for arn in subscriptions)
-            call, content = "ListSubscriptionsByTopic", f"<Subscriptions>{members}</Subscriptions>"
+            call, content = "ListSubscriptionsByTopic", f"<Subscriptions>{members}</Subscriptions>{next_page}"
         elif b"Action=GetTopicAttributes" in request.body and attributes is not None:
             entries = "".join(
                 f"<entry><key>{key}</key><value>{text}</value></entry>" for key, text in attributes.items()
@@ -154,6 +154,22 @@ def test_only_a_topic_that_is_seen_to_drop_messages_gets_none(receiver, name, su
     receiver.answer = topic_answers(subscriptions, attributes)
     with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:{name}") as sink:
         assert (list(sink.send(batch([message(1)]))) == [DELIVERED]) == is_sent
+
+
+def test_a_subscription_may_be_on_the_page_after_a_short_one(receiver):
+    receiver.answer = topic_answers(["PendingConfirmation"], {}, "<NextToken>2</NextToken>")
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a") as sink:
+        assert list(sink.send(batch([message(1)]))) == [DELIVERED]
+
+
+def test_a_sink_that_may_not_list_subscriptions_follows_their_count_and_does_not_keep_asking(receiver, monkeypatch):
+    for verdict in (Verdict.KEEPS, Verdict.DROPS):
+        monkeypatch.setitem(INTERVALS_S, verdict, 0.0)
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a") as sink:
+        for count in (1, 0, 1):
+            receiver.answer = topic_answers(None, {"SubscriptionsConfirmed": count})
+            assert (list(sink.send(batch([message(1)]))) == [DELIVERED]) == bool(count)
+    assert sum(b"Action=ListSubscriptionsByTopic" in request.body for request in receiver.requests) == 1
 
 
 def test_a_throttled_look_at_the_subscriptions_stops_nothing(receiver, monkeypatch):
