@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, LiteralString, NamedTuple
-from uuid import UUID, uuid4
+from uuid import NIL, UUID, uuid4
 
 import psycopg
 from psycopg.types.json import Jsonb
@@ -504,7 +504,7 @@ def _write_undelivered(
 
 def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], **overrides: Any) -> None:
     """Update claimed rows without counting an attempt. `overrides` may set `delay` in seconds, `reason` (the last
-    error), `unknown` (store the claim's token) and `died` (increment `deaths`).
+    error), `unknown` (store `token`, by default the claim's) and `died` (increment `deaths`).
     """
     defaults = {"delay": 0.0, "unknown": False, "died": False, "reason": None, "token": claim.token}
     conn.execute(
@@ -536,10 +536,13 @@ def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered_rows: S
 
 
 def _write_in_doubt(conn: psycopg.Connection[Any], claim: Claim, delivered_rows: Sequence[Row]) -> None:
-    """Store the claim's token with the messages in doubt, so that they are not cancelled or rolled back as unsent."""
+    """Mark the messages in doubt, so that they are not cancelled or rolled back as unsent.
+
+    They get the nil token, because their sink has no fence to ask. `relay.may_merge` still merges such a message.
+    """
     in_doubt = claim.in_doubt.difference(_ids(delivered_rows))
     if rows := [row for row in claim.rows if row.id in in_doubt and not row.prior_tokens]:
-        _release(conn, claim, rows, unknown=True)
+        _release(conn, claim, rows, unknown=True, token=NIL)
 
 
 def _ids(rows: Sequence[Row]) -> list[int]:

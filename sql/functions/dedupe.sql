@@ -130,16 +130,28 @@ end
 $$;
 comment on function relay.find_duplicate is 'Whether a new message without on_duplicate is a duplicate: certain, likely, taken or free.';
 
+-- relay.may_claim() postpones a message by up to five seconds.
+create or replace function relay.is_due(message relay.outbox) returns boolean
+language sql
+return message.run_at is null
+       or message.due_at is not null and message.last_error is null and message.run_at <= clock_timestamp() + interval '5 s';
+comment on function relay.is_due is 'Whether a message is ready, or waits only for its turn among its duplicates.';
+
 -- The caller must know that the message `id` is waiting. The later messages are visible, so it is sent after their writers' commits.
-create or replace function relay.drop_later_duplicates(sink text, dedupe_key text, kind text, id bigint) returns boolean
+--
+-- Jobs with on_duplicate take turns, and a writer above READ COMMITTED cannot merge them. They would pile up faster than they run. So with
+-- `are_jobs`, the newest of those that are due stands in for the others.
+create or replace function relay.drop_later_duplicates(sink text, dedupe_key text, kind text, id bigint, are_jobs boolean) returns boolean
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 #variable_conflict use_variable
 declare
   v_later constant tid[] := array(
     select o.ctid from relay.outbox o
-     where o.sink = sink and o.dedupe_key = dedupe_key and o.kind = kind and o.id > id and coalesce(o.on_duplicate, 'drop') = 'drop');
+     where o.sink = sink and o.dedupe_key = dedupe_key and o.kind = kind and o.id > id
+       and (coalesce(o.on_duplicate, 'drop') = 'drop' or are_jobs and relay.is_due(o)));
   v_free tid[];
+  v_dropped tid[];
 begin
   if v_later = '{}' then
     return true;
@@ -147,8 +159,13 @@ begin
   -- Check for claims before locking any row too, so that no settle has to wait.
   v_free := relay.unclaimed(v_later, false);
   v_free := relay.unclaimed(array(select o.ctid from relay.outbox o where o.ctid = any(v_free) for update skip locked), false);
-  perform relay.withdraw(v_free);
-  delete from relay.outbox o where o.ctid = any(v_free);
+  v_dropped := array_remove(v_free, (select o.ctid from relay.outbox o
+                                      where o.ctid = any(v_free) and o.on_duplicate <> 'drop'
+                                        and not relay.is_too_late(o.run_at, o.expires_at)
+                                      order by o.created_at desc, o.id desc
+                                      limit 1));
+  perform relay.withdraw(v_dropped);
+  delete from relay.outbox o where o.ctid = any(v_dropped);
   return cardinality(v_free) = cardinality(v_later);
 end
 $$;
@@ -187,7 +204,7 @@ begin
   delete from relay.outbox o where o.sink = sink and o.dedupe_key = dedupe_key and relay.dedupe_position(o.on_duplicate, o.id) = id
      and o.on_duplicate = 'drop';
   if v_sees_claims then
-    perform relay.drop_later_duplicates(sink, dedupe_key, kind, v_first.id);
+    perform relay.drop_later_duplicates(sink, dedupe_key, kind, v_first.id, false);
   end if;
 end
 $$;
@@ -207,6 +224,8 @@ declare
   v_message record;
   v_state text;
   v_is_ordered boolean;
+  v_is_job boolean;
+  v_is_first boolean := true;
   v_must_wait boolean;
 begin
   select o.ctid as place, o.kind, o.key is not null as has_key, coalesce(o.on_duplicate, 'drop') = 'drop' as is_default,
@@ -239,14 +258,23 @@ begin
     delete from relay.outbox o where o.ctid = v_message.place;
     return false;
   end if;
-  v_must_wait := v_state = 'waiting' and not relay.drop_later_duplicates(sink, dedupe_key, v_message.kind, id);
+  if not v_message.is_default then
+    -- Any number of messages with on_duplicate may be due. If each of them read all the others, a claim would take quadratic time.
+    perform from relay.outbox o
+      where o.sink = sink and o.dedupe_key = dedupe_key and relay.dedupe_position(o.on_duplicate, o.id) < id
+        and o.kind = v_message.kind and o.id < id and relay.is_due(o) and relay.dedupe_state(o) = 'waiting'
+      order by relay.dedupe_position(o.on_duplicate, o.id) desc
+      limit 1;
+    v_is_first := not found;
+  end if;
+  v_is_job := not v_is_ordered and exists (select from relay.relays r where starts_with(r.sinks -> sink ->> 'destination', 'local '));
+  v_must_wait := v_is_first and v_state = 'waiting' and not relay.drop_later_duplicates(sink, dedupe_key, v_message.kind, id, v_is_job);
   if v_is_ordered then
     return true;
   end if;
 
-  -- Any number of messages with on_duplicate may be pending, and taking turns is slow. So those do it only if they run as jobs.
-  if not v_must_wait
-     and (v_message.is_default or exists (select from relay.relays r where starts_with(r.sinks -> sink ->> 'destination', 'local '))) then
+  -- Taking turns is slow, so messages with on_duplicate do it only if they run as jobs.
+  if not v_must_wait and (v_message.is_default or v_is_job) then
     -- An earlier message goes first, unless its writer has scheduled it for later.
     v_must_wait := exists (
       select from relay.outbox o
@@ -292,9 +320,12 @@ $$;
 
 -- `live` is the pending message, and `written` is the new message. They are compared by created_at, because a replacement can inherit the
 -- id of the message that it replaced. "keep" does not keep a message that will expire before it is due.
+--
+-- A message in doubt must stay if a fence may still be asked about it. A sink without a fence stores the nil token, and just sends it again.
 create or replace function relay.may_merge(live relay.outbox, written relay.outbox) returns boolean
 language sql stable
-return live.prior_tokens is null and live.created_at <= written.created_at
+return (live.prior_tokens is null or live.prior_tokens = '{00000000-0000-0000-0000-000000000000}')
+   and live.created_at <= written.created_at
    and live.kind = coalesce(relay.dedupe_kind(written.kind, written.headers), live.kind)
    and case written.on_duplicate
          when 'keep' then live.expires_at is null
@@ -365,7 +396,7 @@ begin
               created_at) = (n.kind, n.key, n.payload, n.body, n.headers, n.message_id, n.max_attempts, n.expires_at,
                              n.on_duplicate, n.max_wait, n.copies, n.created_at),
              due_at = coalesce(o.due_at, o.created_at), attempts = 0, deaths = null, last_error = null, past_errors = null,
-             failed_attempts = null, error_texts = null,
+             failed_attempts = null, error_texts = null, prior_tokens = null,
              destination = null, native = null, priority = n.priority, fair_group = n.fair_group
         from relay.outbox n
        where o.ctid = v_first and n.ctid = v_new;

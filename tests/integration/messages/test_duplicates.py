@@ -59,6 +59,31 @@ def test_a_change_during_a_job_gets_one_more_run_after_it(outbox, fields):
     assert len(ids(outbox, "done")) == 3
 
 
+@pytest.mark.parametrize("rule", ["keep", "replace"])
+def test_jobs_that_their_writers_could_not_merge_do_not_pile_up(outbox, rule):
+    configure(outbox, concurrency=4)
+    with outbox.relay():
+        wait_until(lambda: outbox.count("sinks -> 'jobs' ? 'destination'", table="relays"))
+        with connect(outbox.url, "REPEATABLE_READ") as conn:
+            for _ in range(5):
+                enqueue(conn, "Work", [{}], dedupe_key="42", on_duplicate=rule)
+        outbox.wait_until_empty()
+    first, last = ids(outbox, "done")
+    assert last == first + 4
+
+
+@only_unordered
+def test_a_claim_reads_the_messages_of_a_dedupe_key_only_once(desk):
+    with connect(desk.sink.url, "REPEATABLE_READ") as conn:
+        conn.execute(
+            "select relay.enqueue('a', '1', dedupe_key => '42', on_duplicate => 'keep') from generate_series(1, 500)"
+        )
+    with connect(desk.sink.url) as conn:
+        conn.execute("select relay.may_claim(sink, dedupe_key, id) from relay.outbox")
+        [(rows_read,)] = conn.execute("select idx_tup_fetch from pg_stat_xact_all_tables where relname = 'outbox'")
+    assert rows_read < 500 * 20
+
+
 @every_level
 @only_unordered
 def test_only_the_same_kind_is_a_duplicate(desk, level):

@@ -4,6 +4,8 @@ import signal
 
 import pytest
 
+from tests.integration.messages.conftest import fail, only_unordered
+from tests.integration.messages.test_duplicates import sent, write
 from tests.servers.base import wait_until
 from tests.servers.kafka import new_cluster
 
@@ -48,3 +50,16 @@ def test_kafka_freezes_during_a_send(outbox):
                 assert cancel_between_attempts(outbox) is False
             finally:
                 process.send_signal(signal.SIGCONT)
+
+
+@only_unordered
+@pytest.mark.parametrize(("rule", "expected"), [("replace", [2]), ("keep", [1])])
+def test_without_a_fence_on_duplicate_still_merges(desk, rule, expected):
+    """Otherwise the retry of a webhook that timed out would overwrite its replacement."""
+    write(desk, 1)
+    claim = desk.claim()
+    claim.in_doubt.update(row.id for row in claim.rows)
+    desk.settle(claim, fail)
+    assert not desk.one("select relay.cancel('42')")
+    write(desk, 2, on_duplicate=rule)
+    assert sent(desk) == expected
