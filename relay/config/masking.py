@@ -14,8 +14,11 @@ _SECRET_NAME: Final = re.compile(
 _FILE_NAME: Final = re.compile(r"location|file|path|certs?$|bundle")
 # Match up to the line's last "@", because a password that is not percent-encoded may contain "@", "/" and spaces.
 _USERINFO: Final = re.compile(r"(?<=://)([^\s/?#:]*):.*@")
-# A login that does not begin with "user:" is a password or a token, except to PostgreSQL. An HTTP path may have an "@".
-_LONE_SECRET: Final = re.compile(r"(?i)(?<![\w+])(?!postgres|https?:)([\w+]++://)(?!/|[^\s/?#:@]*+:).*@")
+# A login that does not begin with "user:" is a password or a token, except to PostgreSQL. A path may have an "@",
+# as in the Git URL of an installation hint.
+_LONE_SECRET: Final = re.compile(
+    r"(?i)(?<![\w+])(?!postgres|https?:|git\+|(?:unix|file):///)([\w+]++://)(?![^\s/?#:@]*+:).*@"
+)
 _HTTP_TOKEN: Final = re.compile(r"(?i)(https?://)[^:/?#@]++@(?:[^/?#]*@)?")
 # A mistyped URL still contains its password.
 _MALFORMED_USERINFO: Final = re.compile(r":.*@")
