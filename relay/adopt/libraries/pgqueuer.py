@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 
-from psycopg.sql import SQL, Composable
+from psycopg.sql import SQL, Composable, Composed
 from pydantic import Field
 
 from relay.adopt.jobs import Content, Job, Parsed, parse
@@ -58,7 +58,7 @@ class PgQueuer(Library):
 
     def __init__(self, place: Place, options: PgQueuerOptions) -> None:
         super().__init__(place, options)
-        self._has_cancel_requests = False
+        self._is_version_2 = False
         if place.table is not None:
             raise BadOption("table", "no such key: PgQueuer has several tables, and prefix names them")
 
@@ -72,11 +72,14 @@ class PgQueuer(Library):
         return [{key: value for key, value in location.items() if value} for location in locations]
 
     def adapt(self, found: Tables) -> None:
-        self._has_cancel_requests = "cancel_requested" in found.get(self.table, ())
+        self._is_version_2 = "cancel_requested" in found.get(self.table, ())
 
     def names(self) -> Mapping[str, Composable]:
-        reason = part(self, "reason") if self._has_cancel_requests else SQL("null::text")
+        reason = part(self, "reason") if self._is_version_2 else SQL("null::text")
         return {**super().names(), "reason": reason}
+
+    def statement(self, name: str, **instead: Composable) -> Composed:
+        return super().statement("take_1" if name == "take" and not self._is_version_2 else name, **instead)
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         return {**super().privileges(), self.relations()["log"]: "select, insert"}

@@ -5,13 +5,51 @@
 case when j.cancel_requested is not null then 'it is cancelled' end
 
 -- name: take
--- Follows the rule of PgQueuer's dequeue (pgqueuer/adapters/persistence/qb.py, 1.6): takes queued jobs that are due, by priority,
--- then id. Concurrency limits apply only in the workers. The jobs of dead workers are left to other workers.
+-- Follows the rule of PgQueuer's dequeue (pgqueuer/adapters/persistence/dequeue.py, 2.5): takes queued jobs that are due, by priority,
+-- time and id. Concurrency limits apply only in the workers. The jobs of dead workers are left to other workers.
+-- PgQueuer's index is sorted only within an entrypoint. To avoid sorting the backlog, this merges the first jobs of each entrypoint.
+-- The selected jobs are then locked and checked again, because a worker may have claimed them meanwhile.
+with recursive lanes(entrypoint) as (
+  (select j.entrypoint from {jobs} j where j.status = 'queued' order by j.entrypoint limit 1)
+  union all
+  select n.entrypoint
+    from lanes l
+   cross join lateral (select j.entrypoint from {jobs} j where j.status = 'queued' and j.entrypoint > l.entrypoint
+                        order by j.entrypoint limit 1) n
+), candidates as materialized (
+  select c.id
+    from lanes l
+   cross join lateral (
+     select j.id, j.priority, j.execute_after
+       from {jobs} j
+      where j.status = 'queued' and j.entrypoint = l.entrypoint
+        and {reason} is null
+        and {is_due}
+        and j.id <> all (%(staying)s::text[]::bigint[])
+        and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
+      order by j.priority desc, j.execute_after, j.id
+      limit %(limit)s + %(spare)s  -- other sessions may have locked the first rows
+   ) c
+   where %(queues)s::text[] is null
+     and (%(kinds)s::text[] is null or l.entrypoint like any (%(kinds)s::text[]))
+   order by c.priority desc, c.execute_after, c.id
+)
+select j.id::text as id, null::text as queue, j.entrypoint as kind, coalesce(j.payload, '') as body, null::text as key,
+       j.execute_after as run_at, j.attempts, null::integer as max_attempts, j.priority, j.headers::text as headers
+  from candidates f
+ cross join lateral (select j.* from {jobs} j where {adopt/libraries/lookups/same_id} offset 0 for update skip locked) j
+ where j.status = 'queued'
+   and {reason} is null
+   and {is_due}
+ limit %(limit)s
+
+-- name: take_1
+-- Follows the rule of PgQueuer's dequeue (pgqueuer/adapters/persistence/qb.py, 1.6): like `take`, but by priority, then id.
+-- That version has an index in this order.
   select j.id::text as id, null::text as queue, j.entrypoint as kind, coalesce(j.payload, '') as body, null::text as key,
          j.execute_after as run_at, j.attempts, null::integer as max_attempts, j.priority, j.headers::text as headers
     from {jobs} j
    where j.status = 'queued'
-     and {reason} is null
      and {is_due}
      and %(queues)s::text[] is null
      and (%(kinds)s::text[] is null or j.entrypoint like any (%(kinds)s::text[]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import cycle
 from typing import ClassVar
 
 from tests.contract.adopt.stand_in import Described
@@ -37,9 +38,19 @@ class TestPgQueuer(PgQueuerSide, Described):
             self.move_all(mover)
         assert self.ids(conn) == [other]
 
-    def test_a_table_of_version_1_moves(self, url: str, conn: Conn) -> None:
+    def test_jobs_move_in_the_order_in_which_a_worker_takes_them(self, url: str, conn: Conn) -> None:
+        for kind, due_in in zip(cycle(self.kinds), (-10, -40, -30, -20)):
+            self.add(conn, kind=kind, due_in=due_in)
+        conn.execute("update app_pgqueuer set priority = 1 where id = (select max(id) from app_pgqueuer)")
+        with conn.transaction(force_rollback=True):
+            claimed = [self.claim(conn) for _ in range(4)]
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == claimed
+
+    def test_a_table_of_version_1_moves_by_id(self, url: str, conn: Conn) -> None:
         conn.execute("alter table app_pgqueuer drop column cancel_requested")
-        ids = self.add(conn, 2)
+        ids = self.add(conn, due_in=-10) + self.add(conn, due_in=-20)
         with self.mover(url) as mover:
             self.move_all(mover)
         assert self.ids(conn) == ids
