@@ -70,8 +70,8 @@ def test_from_nothing_to_a_delivered_message(
         relay(*args, **env)
     with psycopg.connect(database_url, autocommit=True) as conn, running(relay, env):
         conn.execute(BLOCKS["sql"].encode())
-        wait_until(lambda: stream(redis_client, "order.created"), timeout=60, what="the message being in Redis")
-    assert stream(redis_client, "order.created") == [(b"42", b'{"id": 42}')]
+        wait_until(lambda: stream(redis_client, "events"), timeout=60, what="the message being in Redis")
+    assert stream(redis_client, "events") == [(b"42", b'{"id": 42}')]
     status = relay.json("status")
     assert (status["sinks"]["events"]["due"], status["unrouted"]) == (0, 0)
     assert relay("dead", "list") == "no dead messages\n"

@@ -144,6 +144,7 @@ def test_the_starter_file_is_a_good_one(tmp_path: Path) -> None:
     result = settings(tmp_path, STARTER.read_text(encoding="utf-8"))
     assert [(route.kind, route.sink) for route in result.routes] == [("*", "events")]
     assert result.sinks["events"].type == "redis-stream"
+    assert result.sinks["events"].options.stream.text == "{sink}", "a key's order needs one stream for all kinds"
 
 
 def test_the_starter_file_shows_every_common_key_with_its_default(tmp_path: Path) -> None:
