@@ -1,10 +1,11 @@
-"""Detects and repairs uncompiled routes and stale sequences, which a restore or logical replication can leave."""
+"""Detects what a restore or logical replication can leave, and repairs uncompiled routes and stale sequences."""
 
 from __future__ import annotations
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.errors import ActionRequired
 
 REPAIRS = {
     "routes are in the database, but not compiled": "admin/restore/recompile",
@@ -18,6 +19,12 @@ def find_problems(database: Database) -> list[str]:
     """Return a description of each problem left by a restore: uncompiled routes, or sequences that are behind."""
     flags = database.query(statement("admin/restore/find_problems"))[0]
     return [problem for problem, is_wrong in zip(REPAIRS, flags, strict=True) if is_wrong]
+
+
+def refuse_former_outbox(database: Database) -> None:
+    """Raise `ActionRequired` if the outbox has messages of transactions that a restore has undone."""
+    for problem, command in database.query(statement("admin/status_checks/outbox_left_behind")):
+        raise ActionRequired(f"{problem}: {command.removesuffix(';')}")
 
 
 def repair(database: Database, *, on_notice: NoticeCallback) -> list[str]:

@@ -27,6 +27,7 @@ from typing import NoReturn
 from prometheus_client import CollectorRegistry
 
 from relay.admin.bottlenecks import diagnose
+from relay.admin.restore import refuse_former_outbox
 from relay.adopt.adoptions import Adoptions
 from relay.claims.claim import LostClaim
 from relay.config.settings import Settings
@@ -283,6 +284,7 @@ class Service:
             retry(set_up)
         retry(check_version, database, has_adoptions=bool(self._context.settings.adopt))
         retry(check_relay_privileges, database)
+        retry(refuse_former_outbox, database)
         database.close()
         self._is_waiting_for_database = False
 

@@ -212,6 +212,9 @@ def test_an_outbox_that_a_restore_has_left_behind_is_found(outbox: Outbox, tmp_p
     assert (outbox.count() > 7, "outbox_left_behind" in findings()) == (True, True)
     checked = outbox.run_relay("status", "--check")
     assert (checked.returncode, checked.stdout + checked.stderr) == (3, Facts("restore ... drop the schema"))
+    pending = outbox.count()
+    started = outbox.run_relay("run", "--drain")
+    assert (started.returncode, started.stderr, outbox.count()) == (1, Facts("restore ... drop the schema"), pending)
 
     assert "`drop schema relay cascade`" in PAGE
     outbox.sql("drop schema relay cascade")
