@@ -50,6 +50,7 @@ module OutboxRelay
       raise UsageError, "an event needs the outbox, but OutboxRelay.enabled is false" unless enabled
 
       message = Message.build(kind:, payload:, **fields)
+      Databases.refuse_other_transaction
       message[:message_id] if Outbox.write([message]).positive?
     end
 

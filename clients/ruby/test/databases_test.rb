@@ -10,9 +10,22 @@ class DatabasesTest < OutboxTest
   end
 
   def test_default_is_the_primary_database
-    setting(OutboxRelay, :databases, nil) { BillingRecord.transaction { OutboxRelay.publish("a", {}) } }
+    setting(OutboxRelay, :databases, nil) { OutboxRelay.publish("a", {}) }
 
     assert_equal [["a"], []], both
+  end
+
+  def test_message_that_would_escape_the_transaction_of_an_unlisted_database_is_refused
+    setting(OutboxRelay, :databases, nil) do
+      BillingRecord.transaction do
+        assert_raises(OutboxRelay::UsageError) { OutboxRelay.publish("a", {}) }
+        assert_raises(OutboxRelay::UsageError) { PlainWorker.perform_async }
+        Order.transaction { OutboxRelay.publish("joined", {}) }
+        OutboxRelay.using(ApplicationRecord) { OutboxRelay.publish("chosen", {}) }
+      end
+    end
+
+    assert_equal [%w[joined chosen], []], both
   end
 
   def test_message_joins_the_database_that_is_in_a_transaction

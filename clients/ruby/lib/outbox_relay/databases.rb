@@ -67,6 +67,19 @@ module OutboxRelay
       # Whether the application has opened a transaction that a message would be written in.
       def in_transaction? = with_pools { |pools| pools.any? { |pool| Transactions.joinable?(pool) } }
 
+      # Raises if a message would be committed at once, although the application has a transaction on another database.
+      # Writing it after that commit instead would lose it in a crash.
+      def refuse_other_transaction
+        return if Thread.current[:outbox_relay_database]
+
+        other = Transactions.open_pool
+        return if other.nil? || in_transaction?
+
+        raise UsageError, "this message would survive a rollback of the database #{other.db_config.name.inspect}: " \
+                          "send it after the commit, or give that database an outbox and list it in " \
+                          "OutboxRelay.databases; `OutboxRelay.using(ApplicationRecord) { … }` writes it now"
+      end
+
       # Whether jobs can be waiting in an outbox. An application may have the gem without using it.
       def outbox?
         return false unless OutboxRelay.enabled

@@ -29,10 +29,10 @@ module OutboxRelay
       # are open, but not joinable.
       def joinable?(pool) = current(pool)&.joinable? && !status?(pool, :PQTRANS_INERROR)
 
-      # Whether the application has opened a transaction on any database, also on one without an outbox.
-      def anywhere?
+      # The pool of any database in which the application has opened a transaction, even without an outbox, or nil.
+      def open_pool
         pools = ActiveRecord::Base.connection_handler.connection_pool_list(ActiveRecord::Base.current_role)
-        pools.any? { |pool| current(pool)&.joinable? }
+        pools.find { |pool| joinable?(pool) }
       end
 
       # Whether there is a transaction of any kind that an insert can join, also one from a plain BEGIN.

@@ -14,6 +14,7 @@ module OutboxRelay
         messages = pushes.flat_map(&:messages)
         return [] if messages.empty?
 
+        Databases.refuse_other_transaction
         Databases.with_pool do |pool|
           next write_alone(pool, messages, pushes) if may_bypass?(pushes) && !Transactions.writable?(pool)
 
