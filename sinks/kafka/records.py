@@ -22,7 +22,9 @@ MESSAGE_ID: Final = "message_id"
 KIND: Final = "kind"
 CREATED_AT: Final = "created_at"
 TOMBSTONE: Final = "kafka.tombstone"
-RESERVED: Final = frozenset({MESSAGE_ID, KIND, CREATED_AT, TOMBSTONE})
+RENAMED: Final = {name: f"header.{name}" for name in (MESSAGE_ID, KIND, CREATED_AT)}
+"""The names in the record for those headers of a message that have the name of one of the sink's own."""
+RESERVED: Final = frozenset({*RENAMED, *RENAMED.values(), TOMBSTONE})
 
 _LEGAL_TOPIC = re.compile(r"[a-zA-Z0-9._-]+")
 _LONGEST_TOPIC = 249
@@ -63,7 +65,11 @@ def to_record(
         headers = [(MESSAGE_ID, uuid_bytes(message_id)), (KIND, kind.encode()), (CREATED_AT, rfc3339_bytes(created_us))]
         size += 4 * len(kind)
         if message_headers:
-            texts = [(name, header_text(content)) for name, content in message_headers.items() if name not in RESERVED]
+            texts = [
+                (RENAMED.get(name, name), header_text(content))
+                for name, content in message_headers.items()
+                if name != TOMBSTONE
+            ]
     else:
         if TOMBSTONE in message_headers:
             message = message._replace(

@@ -30,7 +30,7 @@ from sinks.kafka.membership import PROOFS_PER_LEASE, Membership, is_classic, lea
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
 from sinks.kafka.reader import consumer_of, offsets_of
-from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, TOMBSTONE, topic_problem
+from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, RENAMED, TOMBSTONE, topic_problem
 from sinks.shared.envelopes.reading import RawRecord, Unreadable, plain_record, record_of, text_of
 
 COMMIT_INTERVAL_S: Final = 0.1
@@ -39,6 +39,7 @@ PAUSE_AFTER_S: Final = 1.0
 NO_ANSWER: Final = "the group's coordinator does not answer"
 
 _FIELDS: Final = frozenset({MESSAGE_ID, KIND, CREATED_AT})
+_WRITTEN_NAMES: Final = {sent: written for written, sent in RENAMED.items()}
 _CLIENT_ID: Final = re.compile(r"outbox-relay-.+\.([0-9a-f]{6})")
 """The `client.id` of an ordered consumer: the sink's default, followed by the relay's id."""
 
@@ -504,7 +505,7 @@ def _record_of(message: Any, foreign_kind: str | None, lease: BrokerLease, posit
         if name in _FIELDS:
             fields[name] = content.decode(errors="replace") if content else ""
         else:
-            headers[name] = text_of(content)
+            headers[_WRITTEN_NAMES.get(name, name)] = text_of(content)
     if value is None:
         headers[TOMBSTONE] = True
     if key is not None:

@@ -30,7 +30,7 @@ def shop(request, outbox, broker):
 
 def assert_same_as_from_the_table(shop, outbox):
     headers = {"tenant": 42, "trace-id": "7", "flags": [True, None], "price": 1.5, "empty": "", "region": "eu"}
-    headers |= {f"more_{n}": n for n in range(10)}
+    headers |= {f"more_{n}": n for n in range(10)} | {"kind": "mine"}
     for sink in ("orders", "billing"):
         same = {"sink": sink, "created_at": "2026-01-02T03:04:05.678901Z", "kind": "order.ünï"}
         outbox.insert(payload='{"a":  1.0, "data": "é"}', key="ké y", headers=json.dumps(headers), **same)

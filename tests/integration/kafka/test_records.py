@@ -34,6 +34,7 @@ def test_record_holds_the_message(kafka: KafkaCluster) -> None:
         "traceparent": b"00-ab-cd-01",
         "n": b"1",
         "deep": '{"é":[null]}'.encode(),
+        **{f"header.{name}": b"forged" for name in forged},
     }
 
 
