@@ -169,6 +169,8 @@ class SinkConfig(Generic[OptionsT_co]):
     """True if the sink is ordered by key. No message may then overtake a failed earlier message with the same key."""
     client: Mapping[str, Any] = field(default_factory=dict)
     """Options for the broker's client library, passed on unchanged."""
+    has_window: bool = False
+    """True if the relay limits how many of the sink's messages wait in the broker."""
 
 
 class Sink(ABC, Generic[OptionsT_co]):

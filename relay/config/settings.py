@@ -324,7 +324,7 @@ class SinkSettings(SinkKeys):
     @property
     def config(self) -> SinkConfig:
         """The argument for the constructor of `sink_class`."""
-        return SinkConfig(self.name, self.options, self.send_timeout, self.ordered, self.client)
+        return SinkConfig(self.name, self.options, self.send_timeout, self.ordered, self.client, bool(self.window))
 
     def new_sink(self, config: SinkConfig | None = None) -> Sink:
         """Return a new instance of `sink_class`, wrapped in `LargePayloadSink` if `large_payloads` is set."""

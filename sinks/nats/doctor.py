@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.nats.connection import NatsConnection, Refused
+from sinks.nats.losses import discards_unread
 from sinks.nats.streams import stream_info, streams_of
 from sinks.nats.subjects import matches
 from sinks.quantities import about_duration, about_size
@@ -61,6 +62,15 @@ DROPS: Final = _kind(
     "Create the durable consumers. If the messages need none, give the sink allow_loss = true.",
     when="A stream with interest retention has no consumer.",
     check="`nats stream info STREAM` shows the retention and the number of consumers.",
+)
+DISCARDS: Final = _kind(
+    "nats_stream_discards",
+    "problem",
+    "The stream would delete unread messages when it is full, so the relay keeps the messages in the outbox.",
+    "Give the stream the discard policy new. To accept the loss, give the sink allow_loss = true.",
+    when="A stream with work-queue or interest retention has a size limit and the discard policy `old`, and the sink "
+    "has no `window`.",
+    check="`nats stream info STREAM` shows the retention, the limits and the discard policy.",
 )
 VOLATILE: Final = _kind(
     "nats_stream_may_lose",
@@ -150,7 +160,8 @@ def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> 
     if config["storage"] == "memory":
         yield VOLATILE.found(f"{stream} is kept in memory", command)
     if config["discard"] == "old" and limits and not backlog.has_window:
-        yield VOLATILE.found(f"{stream} deletes its oldest messages when it is full, consumed or not", command)
+        kind = DISCARDS if discards_unread(config) else VOLATILE
+        yield kind.found(f"{stream} deletes its oldest messages when it is full, consumed or not", command)
     # The next two losses happen even with the discard policy "new", or with a window, which counts the whole stream.
     limit = config.get("max_msgs_per_subject", 0)
     if limit > 0 and not config.get("discard_new_per_subject"):

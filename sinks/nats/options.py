@@ -46,8 +46,8 @@ class NatsOptions(BrokerOptions):
     tls_first: bool = False
     """True for a server with `handshake_first`, which expects TLS before it sends its greeting."""
     allow_loss: bool = False
-    """True to publish even if a stream with interest retention has no consumer for the subject, and so drops the
-    message. By default, the message waits in the outbox."""
+    """True to publish even if a stream has interest retention and no consumer for the subject, or would delete unread
+    messages when it is full. By default, the message waits in the outbox."""
 
     @classmethod
     def check_location(cls, location: Location) -> None:

@@ -15,8 +15,8 @@ from typing import Any, Final
 from sinks.base import BadOption, Message, SinkConfig, SinkUnavailable
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.nats.connection import NatsConnection, Refused
-from sinks.nats.doctor import DROPS, examine
-from sinks.nats.interest import InterestCheckingConnection
+from sinks.nats.doctor import DISCARDS, DROPS, examine
+from sinks.nats.losses import LossCheckingConnection
 from sinks.nats.options import NatsOptions
 from sinks.nats.publications import Publication, PublicationMaker
 from sinks.nats.results import NatsTracker
@@ -63,7 +63,7 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
     def new_connection(self, address: Address) -> NatsConnection:
         if self.config.options.allow_loss:
             return NatsConnection(self.config, address)
-        return InterestCheckingConnection(self.config, address, self._maker.subjects.pattern)
+        return LossCheckingConnection(self.config, address, self._maker.subjects.pattern)
 
     def encode(self, message: Message, position: int) -> Publication:
         return self._maker.make(message, position)
@@ -85,7 +85,7 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         for finding in self.call(partial(examine, pattern=self._maker.subjects.pattern, backlog=backlog)):
-            if not (finding.kind is DROPS and self.config.options.allow_loss):
+            if not (finding.kind in (DROPS, DISCARDS) and self.config.options.allow_loss):
                 yield finding
 
     async def _depth(self, wanted: Wanted, connection: NatsConnection) -> int:

@@ -234,6 +234,17 @@ def test_messages_wait_while_an_interest_stream_has_no_consumer_for_them(nats, s
     assert sink(subject=f"{name}.open.a", url=nats.url("narrow")).send(batch([message(3)])) == [DELIVERED]
 
 
+def test_messages_wait_while_a_work_queue_would_discard_unread_ones(nats, sink):
+    name = nats.new_stream(retention="workqueue", max_msgs=2)
+    one, messages = sink(subject=f"{name}.a"), [message(number) for number in (1, 2, 3)]
+    assert [type(outcome) for outcome in one.send(batch(messages))] == [Defer] * 3
+    assert codes(one) == ["nats_stream_discards"]
+    nats.change(name, discard="new")
+    wait_until(lambda: one.send(batch(messages))[:2] == [DELIVERED] * 2, timeout=60, interval=0.05)
+    state = nats.api(f"STREAM.INFO.{name}")["state"]
+    assert (state["first_seq"], state["last_seq"]) == (1, 2)
+
+
 @pytest.mark.long
 def test_a_stream_that_never_acknowledges_is_an_unavailable_destination(nats, sink, stream):
     nats.change(stream, no_ack=True)

@@ -1,4 +1,8 @@
-"""Holds back the messages that a stream with interest retention would acknowledge and delete, for lack of a consumer.
+"""Holds back the messages that a stream would acknowledge and delete unread.
+
+A stream with interest retention deletes a message that has no consumer. That stream and a work queue store only unread
+messages, so a size limit with the discard policy `old` deletes unread messages too. The policy alone decides, because
+other publishers can fill the stream at any time.
 
 The check comes before publishing, because the stream remembers the id of a message that it has deleted, and would take
 a second copy for a duplicate.
@@ -27,28 +31,36 @@ TIME_SHARE: Final = 0.02
 """The share of a sender's time that reading the streams may take, within those two intervals."""
 DENIAL_INTERVAL_S: Final = 300.0
 """Seconds until a denied request is repeated. The server logs each one."""
+_NO_CONSUMER: Final = (
+    'stream "{}" has interest retention and no consumer for this subject, so it would drop the message; create a '
+    "consumer, or give the sink allow_loss = true"
+)
+_DISCARDS: Final = (
+    'stream "{}" deletes unread messages when it is full; give it the discard policy new, or give the sink '
+    "allow_loss = true"
+)
 
 
-class InterestStream(NamedTuple):
-    """A stream with interest retention."""
+class LossyStream(NamedTuple):
+    """A stream that may delete unread messages."""
 
-    name: str
+    reason: str
     stored: re.Pattern[str]
     """Matches the stream's subjects."""
     wanted: re.Pattern[str]
-    """Matches the subjects that have a consumer, or may have one."""
+    """Matches the subjects that are safe to publish to."""
 
     def drops(self, subject: str) -> bool:
         return bool(self.stored.fullmatch(subject)) and not self.wanted.fullmatch(subject)
 
 
-class InterestCheckingConnection(NatsConnection):
+class LossCheckingConnection(NatsConnection):
     """A connection that reads the streams of the wildcard subject `pattern` now and then, as far as its user may."""
 
     def __init__(self, config: SinkConfig[NatsOptions], address: Address, pattern: str) -> None:
         super().__init__(config, address)
         self._pattern = pattern
-        self._streams: dict[str, InterestStream] = {}
+        self._streams: dict[str, LossyStream] = {}
         self._read_again_at = 0.0
         self._may_list_consumers_at = 0.0
 
@@ -91,9 +103,12 @@ class InterestCheckingConnection(NatsConnection):
                 self._streams.pop(name, None)
             return not error.denied
         config = info["config"]
-        if config["retention"] == "interest":
+        stored = any_of(config.get("subjects") or ())
+        if discards_unread(config) and not self._config.has_window:
+            self._streams[name] = LossyStream(_DISCARDS.format(name), stored, any_of(()))
+        elif config["retention"] == "interest":
             wanted = any_of(await self._wanted_subjects(info))
-            self._streams[name] = InterestStream(name, any_of(config.get("subjects") or ()), wanted)
+            self._streams[name] = LossyStream(_NO_CONSUMER.format(name), stored, wanted)
         else:
             self._streams.pop(name, None)
         return True
@@ -117,16 +132,18 @@ class InterestCheckingConnection(NatsConnection):
         return [subject or ">" for consumer in consumers for subject in filters_of(consumer)]
 
 
-def _without_dropped(wave: Sequence[Publication], stream: InterestStream, transfer: Transfer) -> Sequence[Publication]:
+def discards_unread(config: Mapping[str, Any]) -> bool:
+    """Return whether a stream stores only unread messages, and deletes the oldest when it is full."""
+    has_limit = config["max_msgs"] > 0 or config["max_bytes"] > 0
+    return bool(has_limit and config["discard"] == "old" and config["retention"] != "limits")
+
+
+def _without_dropped(wave: Sequence[Publication], stream: LossyStream, transfer: Transfer) -> Sequence[Publication]:
     """Defer the messages that `stream` would drop, and return the others."""
     dropped_subjects = set(filter(stream.drops, {message.destination for message in wave}))
     if not dropped_subjects:
         return wave
-    reason = (
-        f'stream "{stream.name}" has interest retention and no consumer for this subject, so it would drop the '
-        "message; create a consumer, or give the sink allow_loss = true"
-    )
     for message in wave:
         if message.destination in dropped_subjects:
-            transfer.answered(message, Defer(reason, message.destination))
+            transfer.answered(message, Defer(stream.reason, message.destination))
     return [message for message in wave if message.destination not in dropped_subjects]
