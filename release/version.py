@@ -67,5 +67,5 @@ def commits_since_release(root: Path, *pathspecs: str) -> int:
             return 0  # The release is not committed yet.
         release = git("log", "-1", "--no-show-signature", "--format=%H", "--", "VERSION")
         return int(git("rev-list", "--count", "--full-history", f"{release}..HEAD", "--", *pathspecs))
-    except OSError, subprocess.CalledProcessError:  # There is no git, or it refuses a folder of another user.
+    except (OSError, subprocess.CalledProcessError):  # There is no git, or it refuses a folder of another user.
         return 0
