@@ -35,6 +35,7 @@ def copy_checkout(folder: Path) -> Path:
     for name in [
         "pyproject.toml",
         "Makefile",
+        ".python-version",
         "constraints",
         "release/install_pip.py",
         "tests/servers/conda_install.py",
