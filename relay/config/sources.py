@@ -8,7 +8,7 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from relay.config.env import NAMED, apply_environment
 from relay.config.interpolation import (
@@ -31,8 +31,6 @@ from relay.config.text import BadText, parse_toml, read_text
 from relay.config.types import server_name
 from relay.errors import ConfigError, DatabaseUnavailable
 from sinks.basics.start_folder import START_FOLDER
-
-T = TypeVar("T")
 
 TEXT_VARIABLE: Final = "OUTBOX_RELAY_TOML"
 """The variable that holds the contents of the file, for platforms without volumes."""
@@ -245,7 +243,7 @@ class Sources:
         """Append the line `ORIGIN: KEY: TEXT` to `warnings`."""
         self.warnings.append(f"{self._error_origin(path)}: {spell(path)}: {text}")
 
-    def checked(self, result: T | None) -> T:
+    def checked[T](self, result: T | None) -> T:
         """Return `result` if no problem was recorded since the last call. The recorded problems are cleared.
 
         Raises:

@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import psycopg
 from psycopg.errors import InsufficientPrivilege
@@ -26,8 +26,6 @@ from psycopg.errors import InsufficientPrivilege
 from relay.basics.statements import statement
 from relay.errors import DatabaseUnavailable
 from relay.runtime.liveness import expect_progress_within
-
-C = TypeVar("C", bound=psycopg.Connection[Any])
 
 SPARES = 2
 """The number of lost backends that may coexist with their successors, so that a frozen backend stops no thread."""
@@ -67,7 +65,7 @@ class Backends:
         """Return whether the connection `name` has left a backend behind, and has no successor yet."""
         return name in self._lost
 
-    def connect(self, name: str, connect: Callable[[], C], timeout: float) -> C:
+    def connect[C: psycopg.Connection[Any]](self, name: str, connect: Callable[[], C], timeout: float) -> C:
         """Call `connect` and return its result, if the connection `name` may have a new backend.
 
         Args:
@@ -101,7 +99,7 @@ class Backends:
         finally:
             self._check_lock.release()
 
-    def _replace(self, name: str, connect: Callable[[], C]) -> C:
+    def _replace[C: psycopg.Connection[Any]](self, name: str, connect: Callable[[], C]) -> C:
         backend = self._lost[name]
         if time.monotonic() < self._checked_at + CHECK_INTERVAL_S:
             self._refuse_successor(backend)

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 from uuid import UUID
 
 from relay.basics.statements import statement
@@ -55,9 +55,6 @@ class Link(Protocol):
         """Add the passed claims to the worker's. The worker calls this with the result of each `Scheduler.collect`."""
 
 
-LinkT = TypeVar("LinkT", bound=Link)
-
-
 class CallEngine(Engine):
     """Each round settles the jobs that have ended, claims for the free slots, and gives the new jobs to the scheduler.
     If all ended jobs were delivered, the settle and the claim share one round trip to the database.
@@ -92,7 +89,9 @@ class CallEngine(Engine):
     def scheduler(self) -> Scheduler:
         return self._scheduler
 
-    def link(self, new_link: Callable[[Queue, Scheduler, Feed, Sender, Claimer, Shutdown], LinkT]) -> LinkT:
+    def link[LinkT: Link](
+        self, new_link: Callable[[Queue, Scheduler, Feed, Sender, Claimer, Shutdown], LinkT]
+    ) -> LinkT:
         """Create the link through which another thread shares this worker's sink. Call it before the first round."""
         self._link = link = new_link(
             self.queue, self._scheduler, self._feed, self._sender, self._claimer, self._shutdown

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from relay.admin.connections import pool_size
 from relay.claims.queue import SharedState
@@ -21,8 +20,6 @@ from relay.python_jobs.interface import Fetcher, FetcherLink
 from relay.rate_limits.window import WindowPoller
 from relay.runtime.shutdown import Shutdown
 from sinks.base import Sink
-
-EngineT = TypeVar("EngineT", bound=Engine)
 
 
 class WorkerGroup:
@@ -110,7 +107,9 @@ def new_worker_group(
     context.pool.size = max(context.pool.size, pool_size(settings))
     database = partial(context.pooled_database, sink=sink.name)
 
-    def build_engine(engine_factory: Callable[..., EngineT], number: int, sink_instance: Sink) -> EngineT:
+    def build_engine[EngineT: Engine](
+        engine_factory: Callable[..., EngineT], number: int, sink_instance: Sink
+    ) -> EngineT:
         name = f"{sink.name}/{number}{name_suffix}"
         return engine_factory(
             new_queue(database(name), sink, f"{context.relay_name}:{name}", shared),

@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import reduce
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import psycopg
 
@@ -53,7 +53,6 @@ MAX_INTERVAL_S: Final = 25.0
 BEHIND_LOG_INTERVAL_S: Final = 300.0
 UNEXPLAINED_S: Final = 25.0
 """The seconds for which a sink must have been behind before an unknown cause is logged."""
-T = TypeVar("T")
 Diagnose = Callable[[Database, SinkStats, StoredStats | None, Mapping[str, Any]], Bottleneck | None]
 
 MAX_ROWS: Final = 50_000
@@ -317,7 +316,7 @@ class SnapshotBuilder:
             seconds=time.monotonic() - started,
         )
 
-    def _read_part(self, name: str, read: Callable[[], T]) -> T | None:
+    def _read_part[T](self, name: str, read: Callable[[], T]) -> T | None:
         try:
             return read()
         except (DatabaseUnavailable, ActionRequired) as error:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from redis.exceptions import NoScriptError
 
@@ -29,8 +29,6 @@ Call = Callable[..., list[Any]]
 Pack = Callable[[Argument, Argument], bytes]
 """Packs the request that runs a script. It takes the command, and the script's text or hash."""
 
-T = TypeVar("T")
-
 
 class GuardedScript:
     """One sender's script, with `guard.lua` around it. The script may read the constant `ALLOWS_LOSS`."""
@@ -46,7 +44,7 @@ class GuardedScript:
         self._wait_ms = int(config.send_timeout * 500)
         self._denied_until = 0.0
 
-    def run(self, call: Call, pack: Pack, replicas: int, read: Callable[[Any], T]) -> T:
+    def run[T](self, call: Call, pack: Pack, replicas: int, read: Callable[[Any], T]) -> T:
         """Run the script, wait up to half of `send_timeout` for replicas, and return what `read` makes of its reply.
 
         Args:

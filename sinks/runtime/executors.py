@@ -14,9 +14,7 @@ from concurrent.futures import Future
 from contextvars import Context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, ClassVar, TypeVar
-
-T = TypeVar("T")
+from typing import Any, ClassVar
 
 Work = Callable[[], Callable[[], None]]
 """A function to run in a pool. It returns a callback that reports the result."""
@@ -147,7 +145,7 @@ class EventLoop:
             self._is_woken = True
             self.loop.call_soon_threadsafe(self._take_inbox, context=Context())
 
-    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Run a coroutine as a task of the loop, from any thread. It goes on if a wait for its result times out."""
         return asyncio.run_coroutine_threadsafe(work, self.loop)
 

@@ -32,7 +32,7 @@ CONSUMERS = [
     *("--sinks", "stream_consumer,stream_consumer_skip", "--parts", "moves", "--all-parts"),
     *("--steps", "move keys,kill,freeze,reload,fail jobs"),
 ]
-LONG_WORLDS = {"any sinks": ["--seed", "3", "--wheels"], "keys that move": ["--seed", "161", *CONSUMERS]}
+LONG_WORLDS = {"any sinks": ["--seed", "3"], "keys that move": ["--seed", "161", *CONSUMERS]}
 LONG_WORLDS |= {
     f"source tables, restricted, {version}": [*WORLDS["source tables"], "--restricted", "--postgres", str(version)]
     for version in (OLDEST_VERSION, DEFAULT_VERSION)

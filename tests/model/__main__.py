@@ -16,7 +16,7 @@ from tests.model.check import INVARIANTS
 from tests.model.plan import PARTS, Plan, make_plan, with_small_batches
 from tests.model.planted import PLANTS, planted
 from tests.model.run import Result, run
-from tests.model.sinks import FROM_WHEELS, SINKS
+from tests.model.sinks import SINKS
 from tests.model.stage import Stage, stage
 from tests.model.steps import STEPS
 from tests.servers.postgres import DEFAULT_VERSION
@@ -102,16 +102,11 @@ def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     )  # fmt: skip
     parser.add_argument("--snapshot", action="store_true", help="hold a snapshot all the time")
     parser.add_argument("--restricted", action="store_true", help="the relays' role is only a relay_worker")
-    parser.add_argument("--wheels", action="store_true", help="only servers that come with Python packages")
     parser.add_argument("--postgres", type=int, default=DEFAULT_VERSION, help="version")
     parser.add_argument("--redis", default=DEFAULT_REDIS, help="version")
     parser.add_argument("--keep", action="store_true", help="leave benchmarks/results alone")
     add_option(parser)
-    asked = parser.parse_args(words)
-    if asked.wheels:
-        asked.sinks = [name for name in asked.sinks if name in FROM_WHEELS]
-        asked.parts = [name for name in asked.parts if name != "pooler"]
-    return asked
+    return parser.parse_args(words)
 
 
 def _names(known: Collection[str]) -> Callable[[str], list[str]]:

@@ -363,5 +363,3 @@ SINKS: Mapping[str, Make] = {
     "sqs_consumer": _consumer("sqs_consumer", SqsDestination, shards=8, after_dead="block"),
 }
 """By name."""
-FROM_WHEELS = tuple(name for name in SINKS if not name.startswith(("kafka", "sqs")))
-"""Those whose servers come with Python packages."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import tomlkit
 from tomlkit.items import InlineTable, Table
@@ -24,8 +24,6 @@ from relay.config.settings import BaseSettings
 from relay.config.sources import MAX_FILE_MIB, Sources
 from relay.config.text import BadText, parse_toml, read_text, rewrite_text
 from relay.errors import ConfigError, UsageError
-
-T = TypeVar("T", bound=BaseSettings)
 
 GATES: Final = {"verified": "1d", "quiet": "0s", "lag": "1m", "deployed": False}
 GATE_COMMENTS: Final = {"verified": "The waiting period at 100%.", "quiet": "The application may keep enqueuing."}
@@ -113,7 +111,7 @@ class ConfigFile:
     def _named_text(self) -> str:
         return with_service(self.text, self.service)
 
-    def load(self, text: str, loader: Callable[[Path, Any], T]) -> T:
+    def load[T: BaseSettings](self, text: str, loader: Callable[[Path, Any], T]) -> T:
         """Load the configuration as it would be with this text, without changing the file."""
         if self.exists and text == self.text:
             return loader(self.path, os.environ)

@@ -11,11 +11,9 @@ from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import Context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sinks.basics.events import RELAY_HANDLER
-
-T = TypeVar("T")
 
 APPLICATION_THRESHOLD: Final = 2000
 """The garbage collector's threshold once an application is imported, which is Python's default.
@@ -55,7 +53,7 @@ class MainThread:
                 while self._pending:
                     self._pending.popleft()[1].cancel()
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call a function in the main thread, and return its result."""
         future: Future[T] = Future()
         with self._lock:
@@ -78,7 +76,7 @@ class MainThread:
             except BaseException as error:  # noqa: BLE001 - passed on through the future
                 future.set_exception(error)
 
-    def _run(self, function: Callable[[], T]) -> T:
+    def _run[T](self, function: Callable[[], T]) -> T:
         handlers = {number: signal.getsignal(number) for number in self._signals}
         # `logging.basicConfig` does nothing while the root logger has a handler.
         root = logging.getLogger()

@@ -15,7 +15,7 @@ import time
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sinks.base import (
     BadClient,
@@ -38,8 +38,6 @@ from sinks.shared.tls_hints import TlsHints
 from sinks.wire import check_not_apart
 
 NO_TIME: Final = Retry("not sent: no time was left", counted=False)
-
-T = TypeVar("T")
 
 
 class PipelinedSink[OptionsT: BrokerOptions, EncodedT: Encoded, ConnectionT: Connection[Any]](Sink[OptionsT]):
@@ -104,7 +102,7 @@ class PipelinedSink[OptionsT: BrokerOptions, EncodedT: Encoded, ConnectionT: Con
             self._leave_server()
         return outcomes.complete(NO_TIME)
 
-    def call(self, work: Callable[[ConnectionT], Coroutine[Any, Any, T]], end: float | None = None) -> T:
+    def call[T](self, work: Callable[[ConnectionT], Coroutine[Any, Any, T]], end: float | None = None) -> T:
         """Connect if need be, and run `work` on the connection.
 
         Args:
