@@ -54,6 +54,7 @@ class _Caller:
     def __init__(self, runner: object) -> None:
         self.runner = ref(runner)
         self.transactions: WeakSet[Transaction] = WeakSet()
+        self.latest: Transaction | None = None
 
 
 _caller: Final[ContextVar[_Caller | None]] = ContextVar("outbox_caller", default=None)
@@ -82,10 +83,15 @@ def start() -> None:
 
 def used() -> list[Any]:
     """Return the sessions and connections whose latest transaction the caller has used. It may have ended."""
-    caller = _caller.get()
-    if caller is None or caller.runner() is not _runner():
+    if (caller := _current_caller()) is None:
         return []
     return [conn for transaction in caller.transactions if (conn := transaction.conn()) is not None]
+
+
+def is_latest(conn: Any) -> bool:
+    """Return whether the caller has used no other transaction since that of this session or connection."""
+    caller = _current_caller()
+    return caller is not None and caller.latest is transaction_of(conn)
 
 
 def transaction_of(conn: Any) -> Transaction:
@@ -97,6 +103,11 @@ def transaction_of(conn: Any) -> Transaction:
 def forget() -> Token[_Caller | None]:
     """Begin a new caller, which has nothing to do with the transactions that earlier work has left open."""
     return _caller.set(None)
+
+
+def _current_caller() -> _Caller | None:
+    caller = _caller.get()
+    return caller if caller is not None and caller.runner() is _runner() else None
 
 
 def _runner() -> object:
@@ -129,11 +140,10 @@ def _new_transaction(conn: Any) -> Transaction:
 
 
 def _note_use(transaction: Transaction) -> None:
-    runner = _runner()
-    caller = _caller.get()
-    if caller is None or caller.runner() is not runner:
-        caller = _Caller(runner)
+    if (caller := _current_caller()) is None:
+        caller = _Caller(_runner())
         _caller.set(caller)
+    caller.latest = transaction.of_session or transaction
     caller.transactions.add(transaction)
     if transaction.of_session:
         caller.transactions.add(transaction.of_session)

@@ -6,8 +6,11 @@ transaction counts that has written, or that the application has begun explicitl
 
 from __future__ import annotations
 
+import gc
 import sys
 from contextlib import suppress
+from itertools import islice
+from traceback import walk_stack
 from typing import Any, Final
 
 from relay.basics.private_api import private_api
@@ -22,10 +25,39 @@ from relay.errors import UsageError
 from relay.write.sessions import _binds, _connections, _default_bind
 
 _THIS_HOST: Final = ("localhost", "127.0.0.1", "::1")
+_SITE_FRAMES: Final = 8
+"""The frames that identify a call. The innermost may be those of a helper or a tracer, which all calls share."""
+_sites_in_transactions: Final[set[object]] = set()
+"""The results of `_site` whose transactions have survived a garbage collection."""
 
 
 def open_transactions() -> list[Any]:
-    """Return the caller's sessions and connections, on any database, whose transaction counts."""
+    """Return the caller's sessions and connections, on any database, whose transaction counts.
+
+    A session that earlier work has abandoned stays open until the garbage collector finds it, and a task that joined
+    it would be lost. A collection is slow, so it is skipped for a call that is known to be made inside a transaction.
+    """
+    conns = _counting_transactions()
+    if not conns or _site(conns) in _sites_in_transactions:
+        return conns
+    del conns
+    gc.collect()
+    if conns := _counting_transactions():
+        _sites_in_transactions.add(_site(conns))
+    return conns
+
+
+def _site(conns: list[Any]) -> object:
+    """Return a key for the application's call, and for how it relates to these transactions."""
+    places = (
+        (frame.f_code.co_filename, line)
+        for frame, line in walk_stack(sys._getframe())
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("relay", "celery")
+    )
+    return *islice(places, _SITE_FRAMES), len(conns), any(map(tracking.is_latest, conns))
+
+
+def _counting_transactions() -> list[Any]:
     used = [] if in_pool.get() else tracking.used()
     sessions = [conn for conn in used if _is_session(conn)]
     if any(map(_has_just_committed, sessions)):

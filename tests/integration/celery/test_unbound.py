@@ -240,3 +240,32 @@ def test_the_task_of_an_abandoned_session_is_logged(add, engine, written, caplog
     gc.collect()
     add.delay(2)
     assert (written(), [record.code for record in caplog.records]) == ([2], ["tasks_dropped"])
+
+
+@pytest.fixture
+def without_automatic_gc():
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.parametrize("opener", [orm.Session, sa.Engine.connect])
+def test_no_later_request_joins_what_a_failed_one_has_abandoned(add, engine, written, without_automatic_gc, opener):
+    def failing(_):
+        opener(engine).execute(sa.insert(Order))
+        raise KeyError
+
+    def without_database(number):
+        add.delay(number)
+
+    def ordinary(number):
+        with orm.Session(engine) as session:
+            session.execute(sa.insert(Order) if number % 4 == 1 else sa.select(Order))
+            add.delay(number)
+            session.commit()
+
+    requests = ordinary, ordinary, failing, ordinary, failing, ordinary, failing, without_database
+    for number, request in enumerate(requests):
+        with suppress(KeyError):
+            request(number)
+    assert written() == [0, 1, 3, 5, 7]
