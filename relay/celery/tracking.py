@@ -50,6 +50,16 @@ class Transaction:
         """True from the start of a session's commit."""
 
 
+class _ModifiedObjects(set[Any]):
+    """Replaces a session's set of modified objects. No event reports a change of an attribute of any class."""
+
+    transaction: Transaction
+
+    def add(self, state: Any) -> None:
+        super().add(state)
+        _note_use(self.transaction)
+
+
 class _Caller:
     def __init__(self, runner: object) -> None:
         self.runner = ref(runner)
@@ -79,6 +89,8 @@ def start() -> None:
     # SQLAlchemy's events do not show whether a connection's transaction began implicitly or by `begin()`.
     with private_api("sqlalchemy"):
         Connection._autobegin = _noting_autobegin(Connection._autobegin)  # type: ignore[method-assign]
+        # No event reports a deletion before its flush.
+        Session._delete_impl = _noting_use(Session._delete_impl)  # type: ignore[method-assign]
 
 
 def used() -> list[Any]:
@@ -166,6 +178,15 @@ def _noting_autobegin(autobegin: Any) -> Any:
     return _autobegin
 
 
+def _noting_use(method: Any) -> Any:
+    @wraps(method)
+    def call(session: Any, *args: Any, **kwargs: Any) -> None:
+        method(session, *args, **kwargs)
+        _note_use(transaction_of(session))
+
+    return call
+
+
 def _on_statement(conn: Any, cursor: Any, sql: str, *_: object) -> None:
     transaction = transaction_of(conn)
     if not transaction.has_changed and CHANGE.match(sql):
@@ -174,8 +195,14 @@ def _on_statement(conn: Any, cursor: Any, sql: str, *_: object) -> None:
 
 
 def _on_session_begin(session: Any, session_transaction: Any) -> None:
-    if session_transaction.parent is None:
-        _note_use(_new_transaction(session))
+    if session_transaction.parent is not None:
+        return
+    transaction = _new_transaction(session)
+    _note_use(transaction)
+    with private_api("sqlalchemy"):
+        modified = _ModifiedObjects(session.identity_map._modified)
+    modified.transaction = transaction
+    session.identity_map._modified = modified
 
 
 def _on_session_connect(session: Any, session_transaction: Any, conn: Any) -> None:

@@ -269,3 +269,14 @@ def test_no_later_request_joins_what_a_failed_one_has_abandoned(add, engine, wri
         with suppress(KeyError):
             request(number)
     assert written() == [0, 1, 3, 5, 7]
+
+
+@pytest.mark.parametrize("change", [orm.Session.delete, lambda _, order: setattr(order, "id", 7)], ids=["delete", "set"])
+def test_an_endpoint_changes_what_its_dependency_has_loaded_in_another_thread(add, engine, written, change):
+    with orm.Session(engine) as session, ThreadPoolExecutor(1) as thread:
+        thread.submit(session.add, Order()).result()
+        thread.submit(session.commit).result()
+        change(session, thread.submit(session.get, Order, 1).result())
+        add.delay("rolled back")
+        session.rollback()
+    assert written() == []
