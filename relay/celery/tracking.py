@@ -48,6 +48,8 @@ class Transaction:
         """For a connection, the transaction of the session that will commit it, if any."""
         self.is_committing = False
         """True from the start of a session's commit."""
+        self.has_seen_commit = False
+        """True if its caller has committed changes in another transaction since this one began."""
 
 
 class _ModifiedObjects(set[Any]):
@@ -82,6 +84,7 @@ def start() -> None:
     event.listen(Engine, "begin", _on_begin)
     event.listen(Engine, "begin_twophase", _on_begin)
     event.listen(Engine, "before_cursor_execute", _on_statement)
+    event.listen(Engine, "commit", _on_connection_commit)
     event.listen(Session, "after_transaction_create", _on_session_begin)
     event.listen(Session, "after_begin", _on_session_connect)
     event.listen(Session, "transient_to_pending", _on_add)
@@ -192,6 +195,12 @@ def _on_statement(conn: Any, cursor: Any, sql: str, *_: object) -> None:
     if not transaction.has_changed and CHANGE.match(sql):
         transaction.has_changed = True
     _note_use(transaction)
+
+
+def _on_connection_commit(conn: Any) -> None:
+    if transaction_of(conn).has_changed and (caller := _current_caller()):
+        for transaction in caller.transactions:
+            transaction.has_seen_commit = True
 
 
 def _on_session_begin(session: Any, session_transaction: Any) -> None:

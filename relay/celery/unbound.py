@@ -1,7 +1,8 @@
 """Chooses the transaction of SQLAlchemy that a task joins outside a `bind` block.
 
 Any read begins a transaction, which the application may never commit. A task that joined it would be lost. So only a
-transaction counts that has written, or that the application has begun explicitly.
+transaction counts that has written, or that the application has begun explicitly. An explicit transaction that
+has only read stops counting when its caller commits another one, because later tasks are about the committed data.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ def _connection_counts(conn: Any) -> bool:
     transaction = transaction_of(conn)
     if transaction.of_session or not conn.in_transaction() or _is_autocommit(conn):
         return False
-    is_explicit = transaction.is_explicit or conn.in_nested_transaction()
+    is_explicit = conn.in_nested_transaction() or (transaction.is_explicit and not transaction.has_seen_commit)
     return _has_written(conn) or (is_explicit and not _is_read_only(conn))
 
 
@@ -135,6 +136,8 @@ def _session_counts(session: Any) -> bool:
 def _is_explicit(session: Any) -> bool:
     if session.in_nested_transaction():
         return True
+    if transaction_of(session).has_seen_commit:
+        return False
     if origin := getattr(session.get_transaction(), "origin", None):
         return bool(origin.name != "AUTOBEGIN")
     # SQLAlchemy 1.4 shows only a `with` block.

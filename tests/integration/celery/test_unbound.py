@@ -280,3 +280,17 @@ def test_an_endpoint_changes_what_its_dependency_has_loaded_in_another_thread(ad
         add.delay("rolled back")
         session.rollback()
     assert written() == []
+
+
+@pytest.mark.parametrize("opener", [orm.Session, sa.Engine.connect])
+def test_a_task_after_a_commit_joins_no_enclosing_reader(add, engine, written, opener):
+    with opener(engine) as reader:
+        reader.begin()
+        reader.execute(sa.select(Order))
+        with orm.Session(engine) as writer, writer.begin():
+            writer.add(Order())
+        add.delay("about committed data")
+        reader.execute(sa.insert(Order))
+        add.delay("rolled back")
+        reader.rollback()
+    assert written() == ["about committed data"]
