@@ -179,8 +179,12 @@ def _tasks_to_join(app: Any) -> Tasks | None:
             return tasks
     if bound() is not None:
         return None
-    chosen_conn = unbound.choose(conn)
-    return None if chosen_conn is None else tasks_of(chosen_conn)
+    if (chosen_conn := unbound.choose(conn)) is None:
+        return None
+    tasks = tasks_of(chosen_conn)
+    if isinstance(tasks, waiting.SessionTasks):
+        tasks.outbox_bind = unbound.bind_on(chosen_conn, conn)
+    return tasks
 
 
 def _refuse_other_django_transaction(app: Any) -> None:

@@ -23,7 +23,7 @@ from relay.celery.pool import in_pool
 from relay.celery.tracking import transaction_of
 from relay.celery.waiting import server_has_changes
 from relay.errors import UsageError
-from relay.write.sessions import _binds, _connections, _default_bind
+from relay.write.sessions import _binds, _connections, _default_bind, _pending_binds
 
 _THIS_HOST: Final = ("localhost", "127.0.0.1", "::1")
 _SITE_FRAMES: Final = 8
@@ -83,7 +83,7 @@ def choose(database: Any) -> Any:
     """
     # In a test, the setting may be a connection. A task that joins nothing is written on it anyway.
     conns = [conn for conn in open_transactions() if conn is not database]
-    candidates = [conn for conn in conns if _is_on(conn, database)]
+    candidates = [conn for conn in conns if bind_on(conn, database) is not None]
     if len(candidates) > 1:
         raise UsageError(
             f"this task is sent inside {len(candidates)} transactions of SQLAlchemy, and can join only one: "
@@ -178,12 +178,13 @@ def _is_read_only(bind: Any) -> bool:
 
 
 def _binds_of(session: Any) -> list[Any]:
-    """Return the engines and connections that a session uses or may use."""
-    binds = [*_connections(session), *_binds(session).values(), _default_bind(session)]
+    """Return the engines and connections that a session uses or may use, beginning with its default."""
+    binds = [_default_bind(session), *_connections(session), *_binds(session).values(), *_pending_binds(session)]
     return [bind for bind in binds if bind is not None]
 
 
-def _is_on(conn: Any, database: Any) -> bool:
+def bind_on(conn: Any, database: Any) -> Any:
+    """Return the engine or connection by which a session or a connection reaches `database`, or None."""
     from sqlalchemy.engine import URL, make_url
 
     binds = _binds_of(conn) if _is_session(conn) else [conn]
@@ -193,7 +194,8 @@ def _is_on(conn: Any, database: Any) -> bool:
         urls = [bind.engine.url for bind in _binds_of(database)]
     else:
         urls = [database.engine.url] if hasattr(database, "engine") else []
-    return not {_address(bind.engine.url) for bind in binds}.isdisjoint(map(_address, urls))
+    addresses = set(map(_address, urls))
+    return next((bind for bind in binds if _address(bind.engine.url) in addresses), None)
 
 
 def _address(url: Any) -> tuple[object, ...]:

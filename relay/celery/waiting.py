@@ -30,6 +30,8 @@ class SessionTasks(Tasks):
 
     def __init__(self, session: Any) -> None:
         super().__init__(session)
+        self.outbox_bind: Any = None
+        """The session's bind on `outbox_database`, if known. It need not be the session's default bind."""
         self._tasks: list[tuple[Send, Any]] = []
         """Each unwritten task, with its transaction or savepoint."""
         self._ended = self.committed = False
@@ -175,7 +177,7 @@ class SessionTasks(Tasks):
 
     def _write(self) -> None:
         if sends := [send for send, _ in self._tasks if rows_in([send])]:
-            conn = write_connection(self.conn, atomic=True)
+            conn = write_connection(self.conn, atomic=True, default=self.outbox_bind)
             if not try_insert(conn, sends, conn.connection.dbapi_connection):
                 return
         self._track(self._take(lambda send, _: not send.bypass_reason), 0)

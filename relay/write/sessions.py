@@ -23,12 +23,13 @@ _CONNECTION_KEY: Final = "outbox_relay.connection"
 _REMEDY: Final = "pass the connection of your changes instead: session.connection(bind_arguments={'mapper': Order})"
 
 
-def write_connection(session: Any, *, atomic: bool) -> Any:
+def write_connection(session: Any, *, atomic: bool, default: Any = None) -> Any:
     """Return the connection of a `Session` on which the application writes.
 
     Args:
         atomic: raise `UsageError`, now or at commit, if the session also writes on another connection whose database
             has the schema "relay". A two-phase session is exempt.
+        default: the bind to use if no such database has changes. Default: the session's bind for an INSERT.
 
     Raises:
         UsageError: no single connection can be chosen.
@@ -42,7 +43,8 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
         _ = session._flushing
     chosen_conn = _chosen_connection(session)
     # Request the connection on every write, because a connection joins the session's savepoint only on request.
-    conn = session.connection(bind_arguments={"bind": chosen_conn or _choose_bind(session, atomic=atomic)})
+    bind = chosen_conn or _choose_bind(session, default or _default_bind(session), atomic=atomic)
+    conn = session.connection(bind_arguments={"bind": bind})
     # A two-phase commit keeps all the session's connections together.
     if atomic and not session.twophase:
         session.info[_CONNECTION_KEY] = session.get_transaction(), conn
@@ -94,13 +96,12 @@ def _connections(session: Any) -> set[Any]:
         return {entry[0] for entry in list(transaction._connections.values())} if transaction else set()
 
 
-def _choose_bind(session: Any, *, atomic: bool) -> Any:
-    """Return the session's connection that has the application's changes, or else its default bind for an INSERT.
+def _choose_bind(session: Any, default: Any, *, atomic: bool) -> Any:
+    """Return the session's connection that has the application's changes, or else the bind `default`.
 
     Raises `UsageError` if neither exists, or if `atomic` is set and several connections with changes would commit
     separately.
     """
-    default = _default_bind(session)
     pending_conns = _pending_connections(session)
     used_conns = _connections(session) | pending_conns
     if default is not None and all(conn.engine is default.engine for conn in used_conns):
@@ -131,7 +132,7 @@ def _pending_connections(session: Any) -> set[Any]:
     """Return the connections on which the next flush will write."""
     from sqlalchemy.orm import object_mapper
 
-    instances = [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
+    instances = _pending_instances(session)
     with _as_in_flush(session):
         if session.connection_callable:
             return {
@@ -139,6 +140,21 @@ def _pending_connections(session: Any) -> set[Any]:
             }
         mappers = {object_mapper(instance).base_mapper for instance in instances}
         return {session.connection(bind_arguments={"mapper": mapper}) for mapper in mappers}
+
+
+def _pending_binds(session: Any) -> list[Any]:
+    """Return the known binds of the next flush. Nothing connects, so this also works for an asynchronous session."""
+    from sqlalchemy.orm import object_mapper
+
+    mappers = {object_mapper(instance).base_mapper for instance in _pending_instances(session)}
+    # An application's `get_bind` may need the instance, as that of ShardedSession does.
+    with suppress(Exception), _as_in_flush(session):
+        return [session.get_bind(mapper=mapper) for mapper in mappers]
+    return []
+
+
+def _pending_instances(session: Any) -> list[Any]:
+    return [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
 
 
 @contextmanager

@@ -10,6 +10,8 @@ import greenlet
 import pytest
 import sqlalchemy as sa
 from celery.app.trace import build_tracer
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
@@ -271,7 +273,9 @@ def test_no_later_request_joins_what_a_failed_one_has_abandoned(add, engine, wri
     assert written() == [0, 1, 3, 5, 7]
 
 
-@pytest.mark.parametrize("change", [orm.Session.delete, lambda _, order: setattr(order, "id", 7)], ids=["delete", "set"])
+@pytest.mark.parametrize(
+    "change", [orm.Session.delete, lambda _, order: setattr(order, "id", 7)], ids=["delete", "set"]
+)
 def test_an_endpoint_changes_what_its_dependency_has_loaded_in_another_thread(add, engine, written, change):
     with orm.Session(engine) as session, ThreadPoolExecutor(1) as thread:
         thread.submit(session.add, Order()).result()
@@ -294,3 +298,26 @@ def test_a_task_after_a_commit_joins_no_enclosing_reader(add, engine, written, o
         add.delay("rolled back")
         reader.rollback()
     assert written() == ["about committed data"]
+
+
+def test_the_outbox_is_not_on_the_default_engine_of_flask(add, engine, written):
+    app = Flask(__name__)
+    app.config.update(SQLALCHEMY_DATABASE_URI="sqlite://", SQLALCHEMY_BINDS={"shop": engine.url})
+    db = SQLAlchemy(app)
+
+    class ShopOrder(db.Model):
+        __bind_key__, __tablename__ = "shop", "orders"
+        id = db.Column(db.Integer, primary_key=True)
+
+    with app.app_context():
+        for end in "rollback", "commit":
+            db.session.add(ShopOrder())
+            add.delay(end)
+            getattr(db.session, end)()
+        with db.session.begin():
+            db.session.query(ShopOrder).all()
+            add.delay("after a read")
+        db.session.remove()
+        for own_engine in db.engines.values():
+            own_engine.dispose()
+    assert written() == ["commit", "after a read"]
