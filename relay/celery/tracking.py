@@ -100,7 +100,9 @@ def used() -> list[Any]:
     """Return the sessions and connections whose latest transaction the caller has used. It may have ended."""
     if (caller := _current_caller()) is None:
         return []
-    return [conn for transaction in caller.transactions if (conn := transaction.conn()) is not None]
+    conns = [(transaction.conn(), transaction) for transaction in caller.transactions]
+    # The notes on an earlier transaction live on while something refers to its connection.
+    return [conn for conn, transaction in conns if conn is not None and transaction_of(conn) is transaction]
 
 
 def is_latest(conn: Any) -> bool:

@@ -321,3 +321,12 @@ def test_the_outbox_is_not_on_the_default_engine_of_flask(add, engine, written):
         for own_engine in db.engines.values():
             own_engine.dispose()
     assert written() == ["commit", "after a read"]
+
+
+def test_a_session_with_binds_sends_tasks_in_consecutive_transactions(add, engine, written):
+    with orm.Session(engine, binds={Order: engine}) as session:
+        for number in range(3):
+            session.add(Order())
+            add.delay(number)
+            session.commit()
+    assert written() == [0, 1, 2]
