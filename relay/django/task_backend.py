@@ -5,6 +5,7 @@ The backend stores no results, because that would add a write per task to the da
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Literal
@@ -41,6 +42,14 @@ class OutboxBackend(BaseTaskBackend):
     """A positive priority is "high" in the outbox, and a negative one "low"."""
     supports_get_result = False
     """A delivered message is deleted, so nothing records how a task ended."""
+
+    @property
+    def task_class(self) -> Any:
+        """The class that `@task` creates. On Django 6, a task of the backport must keep the backport's signals."""
+        backport = sys.modules.get(BACKPORT)
+        if backport is not None and self in backport.task_backends.all(initialized_only=True):
+            return backport.base.Task
+        return super().task_class
 
     @property
     def outbox_database(self) -> str:

@@ -10,6 +10,24 @@ from tests.harness.django_site import PROJECT, every_django
 from tests.servers.base import wait_until
 
 ROUTE = '\n[[routes]]\nkind = "*"\nsink = "tasks"\n'
+BOTH_FRAMEWORKS = """
+import django.tasks.signals, django_tasks.signals
+from functools import partial
+from shop.tasks import note
+
+@django.tasks.task
+def built_in(): ...
+
+@django_tasks.task
+def backported(): ...
+
+def hear(framework, name, task_result, **_):
+    note(heard=[framework, task_result.task.name, name])
+
+for framework in django.tasks, django_tasks:
+    for name in "task_enqueued", "task_started", "task_finished":
+        getattr(framework.signals, name).connect(partial(hear, framework.__name__, name), weak=False)
+"""
 
 
 def rows(site, text):
@@ -55,6 +73,19 @@ def test_tasks_run_in_a_celery_worker(site, redis_url):
             wait_until(lambda: len(site.notes()) == 4 and "unregistered task" in worker.tail(1000), timeout=90)
             wait_until(lambda: f"Task shop.tasks.describe[{task_id}] succeeded" in worker.tail(1000))
     assert in_order(site.notes()) == expected_notes(task_id)
+
+
+def test_each_framework_calls_the_receivers_of_its_own_tasks(site):
+    (site.folder / "both.py").write_text(BOTH_FRAMEWORKS)
+    site.configure(f'[sinks.tasks]\ntype = "local"\nhandlers = {{ "both.*" = "relay.django.local:run_task" }}{ROUTE}')
+    site.manage("relay", "apply")
+    site.run("-c", "import django; django.setup(); import both; both.built_in.enqueue(); both.backported.enqueue()")
+    site.manage("relay", "run", "--drain")
+    assert sorted(note["heard"] for note in site.notes()) == [
+        [framework, name, signal]
+        for framework, name in [("django.tasks", "built_in"), ("django_tasks", "backported")]
+        for signal in ("task_enqueued", "task_finished", "task_started")
+    ]
 
 
 @pytest.mark.long
