@@ -424,10 +424,6 @@ class Queue(ABC):
     def narrow(self, claims: Sequence[Claim]) -> None:
         """Let other workers take the other keys of these claims' shards. The claims must have no `waiting` rows."""
 
-    def refresh_narrowed_claims(self) -> bool:
-        """Read the claims that other workers have narrowed. Return True if a new claim may now find more messages."""
-        return False
-
     def close(self) -> None:
         self._database.close()
 

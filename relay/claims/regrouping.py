@@ -78,14 +78,17 @@ def remove(claim: Claim, ids: Collection[int]) -> None:
 
 
 def columns_of(rows: Sequence[Row], waiting: Sequence[Row] = (), *, ordered: bool) -> dict[str, Any]:
-    """Return the columns `ids`, `shards` and `counts` for `relay.claims`. `waiting` rows add only their shards."""
+    """Return the columns `ids`, `shards` and `counts` for `relay.claims`. `waiting` rows add their shards once more,
+    with the count 0, as in `relay.take_shards`.
+    """
     if not ordered:
         return {"ids": [row.id for row in rows], "shards": None, "counts": None}
-    ids_by_shard = defaultdict[int | None, list[int]](list, {row.shard: [] for row in waiting})
+    ids_by_shard = defaultdict[int | None, list[int]](list)
+    waiting_shards = {row.shard for row in waiting}
     for row in rows:
         ids_by_shard[row.shard].append(row.id)
     return {
         "ids": [row_id for ids in ids_by_shard.values() for row_id in ids],
-        "shards": list(ids_by_shard),
-        "counts": [len(ids) for ids in ids_by_shard.values()],
+        "shards": [*ids_by_shard, *waiting_shards],
+        "counts": [len(ids) for ids in ids_by_shard.values()] + [0] * len(waiting_shards),
     }

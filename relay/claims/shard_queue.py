@@ -7,8 +7,9 @@ newer messages that are still ready have ids above the limit.
 
 Some workers, such as those that run jobs, finish the messages of a claim one by one. Such a worker may claim its own
 shards again, and then skips the keys that it is still sending. If one of its claims runs for long, the worker *narrows*
-that claim, so that it reserves only its keys. Other such workers may then claim those shards too, and skip the same
-keys.
+that claim, so that it reserves only its keys. Other workers may then claim those shards too, and skip the same keys. A
+claim without keys counts as narrowed without its worker's help, so that a crashed or frozen relay delays only the
+messages that it has claimed.
 """
 
 from __future__ import annotations
@@ -26,7 +27,6 @@ import psycopg
 from relay.basics.statements import statement
 from relay.claims.claim import Claim, ClaimResult, payload_bytes
 from relay.claims.ctid import Ids
-from relay.claims.delivered import NO_SETTLE
 from relay.claims.outages.searches import SearchHit
 from relay.claims.priority.chooser import MAX_CHOICES
 from relay.claims.priority.overtaking import Overtaking
@@ -38,9 +38,14 @@ from relay.claims.watermarks import Snapshot
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.runtime.timers import Interval
+from sinks.contract.concurrency import Concurrent
 
 NARROWED_INTERVAL_S = 0.5
 """The minimum number of seconds between two searches for narrowed claims."""
+STALLED_BATCH_S = 1.0
+"""Seconds after which a batch without keys no longer reserves its shards. Skipping its messages takes time, so this is
+not worthwhile for a batch that ends soon.
+"""
 
 _IdAndKey = tuple[int, str | None]
 """The id and the key of a claimed message."""
@@ -65,9 +70,18 @@ class ShardQueue(Queue):
         them, so that they can be free for the next choice by priority.
         """
         self._last_claim_at = 0.0
+        """The `time.monotonic()` of the last claim of the oldest messages; 0 if that claim must be repeated at once."""
         self._narrowed_claims: dict[UUID, list[_IdAndKey]] = {}
         """The messages of other workers' narrowed claims, by token."""
         self._narrowed_timer = Interval(NARROWED_INTERVAL_S)
+        self._keyless_age_s = 0.0 if issubclass(settings.sink_class, Concurrent) else STALLED_BATCH_S
+        """The age from which another worker's claim counts as narrowed, if none of its messages has a key."""
+
+    def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
+        claim = super().claim(limit, token)
+        if claim is None and self.refresh_narrowed_claims():
+            self._last_claim_at = 0.0
+        return claim
 
     def claim_hits(self, hits: Sequence[SearchHit], token: UUID) -> Claim | None:
         max_id_by_shard: dict[int, int] = {}
@@ -82,6 +96,7 @@ class ShardQueue(Queue):
             "max_id_by_key": json.dumps(max_id_by_key),
         }
         self._watermarks.follow(self._database)
+        params |= _sharing_params(self._shared_claims(None))
         result = self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, params)
         return self._claim_of(result, token) if result.rows else None
 
@@ -96,10 +111,12 @@ class ShardQueue(Queue):
             claim.is_narrowed = (claim.token,) in rows
 
     def refresh_narrowed_claims(self) -> bool:
+        """Read the narrowed claims of other workers, if that is due. Return True if they have changed."""
         if not self._narrowed_timer.fire():
             return False
         with self._database.pinned():
-            params = {"sink": self._settings.name, "own": list(self.in_flight)} | self._bounds.params()
+            params = {"sink": self._settings.name, "own": list(self.in_flight), "age": self._keyless_age_s}
+            params |= self._bounds.params()
             rows = self._database.query(statement("claims/claims/narrowed_claims"), params)
         claims: dict[UUID, list[_IdAndKey]] = {}
         incomplete_tokens = {token for token, row_id, _ in rows if row_id is None}
@@ -111,7 +128,7 @@ class ShardQueue(Queue):
         return has_changed
 
     def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
-        def claim_ids(candidates: Sequence[Candidate]) -> ClaimResult:
+        def claim_ids(snapshot: Snapshot, candidates: Sequence[Candidate]) -> ClaimResult:
             params: dict[str, Any] = {
                 "token": token,
                 "messages": len(candidates),
@@ -122,19 +139,27 @@ class ShardQueue(Queue):
                 "shards": [message.shard for message in candidates],
                 "max_ids": Ids([message.id for message in candidates]),
             }
-            return self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, params, conn)
+            params |= _sharing_params(shared_claims)
+            return self._claim_shards("claims/claims/claim_given_shards", snapshot, params, conn)
 
         self._busy_shards = set()
         if self._sizer.without_data:
             return None
+        if self._chooser.is_choosing:
+            self.refresh_narrowed_claims()
+        shared_claims = self._shared_claims(None)
+        running_keys = {key for rows in shared_claims.values() for _, key in rows if key is not None}
         for _ in range(MAX_CHOICES):
-            choice = self._chooser.choose(limit, busy_shards=self._busy_shards)
+            choice = self._chooser.choose(
+                limit, busy_shards=self._busy_shards, shared_tokens=shared_claims, running_keys=running_keys
+            )
             self._busy_shards = choice.view.busy_shards if choice else set()
             if not (choice and choice.messages):
                 break
             self._share.recount()
             with self._database.transaction() as conn:
-                result = self._overtaking.claim(conn, choice, claim_ids)
+                # The writers that the choice has passed count, even if another worker has seen them end since.
+                result = self._overtaking.claim(conn, choice, partial(claim_ids, choice.view.watermarks))
             if result is not None:
                 return result
         return None
@@ -160,21 +185,18 @@ class ShardQueue(Queue):
             "stop_if_prioritized": self._chooser.stop_if_prioritized,
         }
         self._busy_shards = set()
-        if self._narrowed_claims:
-            # Refresh the list of narrowed claims, so that the keys of a claim that has ended are not skipped any more.
+        # A worker that was idle claims first, so that a new message does not wait for this query.
+        if self._narrowed_claims or self.has_backlog or delivered_claim is not None:
             self.refresh_narrowed_claims()
-        running_claims = self._running_claims(delivered_claim) | self._narrowed_claims
-        # A choice by priority needs free shards. The worker then stops claiming its own shards again, so they drain.
-        shared_claims = {} if self._chooser.is_choosing else running_claims
+        shared_claims = self._shared_claims(delivered_claim)
         result = self._claim_shards(
             "claims/claims/claim_shards", snapshot, settle | params | _sharing_params(shared_claims)
         )
-        if result.is_void and result.has_scanned:
-            # No sink has seen the token, so it can be used again.
-            new_result = self._claim_oldest(limit, token, NO_SETTLE, delivered_claim)
-            new_result.info["settled"] = result.info["settled"]
-            return new_result
-        has_left_shards = self._shards_per_claim < self._settings.shards and bool(running_claims and result.rows)
+        if result.is_void:
+            # The repetition needs a new token, because another worker may have read what this claim contained.
+            self._last_claim_at = 0.0
+            return result
+        has_left_shards = self._shards_per_claim < self._settings.shards and bool(shared_claims and result.rows)
         rows_by_shard = Counter([row.shard for row in result.rows])
         full_shards = sum(count >= result.info["each"] for count in rows_by_shard.values())
         if not full_shards:
@@ -188,15 +210,17 @@ class ShardQueue(Queue):
         self._must_share = full_shards > 0 or (self.has_backlog and not has_left_shards)
         return result._replace(snapshot=None if shared_claims else snapshot)
 
-    def _running_claims(self, delivered_claim: Claim | None) -> dict[UUID, list[_IdAndKey]]:
-        """Return the messages that this worker still holds after `delivered_claim` is settled, by claim token."""
+    def _shared_claims(self, delivered_claim: Claim | None) -> dict[UUID, list[_IdAndKey]]:
+        """Return the messages of the claims whose shards this worker may take, by token. Those are the narrowed claims,
+        and the claims that the worker still holds after `delivered_claim` is settled.
+        """
         settled_ids = set(delivered_claim.ids) if delivered_claim is not None and delivered_claim.sources else set()
         other_claims = [claim for claim in self.in_flight.values() if claim is not delivered_claim]
         rows = {
             claim.token: [(row.id, row.key) for row in (*claim.rows, *claim.waiting) if row.id not in settled_ids]
             for claim in other_claims
         }
-        return {token: messages for token, messages in rows.items() if messages}
+        return {token: messages for token, messages in rows.items() if messages} | self._narrowed_claims
 
     def _claim_shards(
         self, name: str, snapshot: Snapshot, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None

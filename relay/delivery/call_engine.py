@@ -111,12 +111,10 @@ class CallEngine(Engine):
         expect_work_done_by(self._oldest_call_ends_by)
         self._settle_ended()
         active_claim = self._suspects.waiting() or self._claim(self._capacity())
-        if self._settings.ordered and active_claim is None and self._share_shards(has_found_nothing=True):
-            active_claim = self._claim(self._capacity())
         if isinstance(active_claim, ActiveClaim):
             self._start_or_postpone(active_claim)
-        if self._settings.ordered and active_claim is not None:
-            self._share_shards(has_found_nothing=False)
+        if self._settings.ordered:
+            self._share_shards()
         return 0.0 if isinstance(active_claim, ActiveClaim) else active_claim
 
     def _start_or_postpone(self, active_claim: ActiveClaim) -> None:
@@ -229,12 +227,8 @@ class CallEngine(Engine):
         )
         return sum(sizes[:-2]) < MAX_BATCHES * self._settings.batch_bytes
 
-    def _share_shards(self, *, has_found_nothing: bool) -> bool:
-        """Share the shards in which this worker runs long jobs, so that other workers can claim their other keys.
-
-        If this worker's claim `has_found_nothing`, also look for shards that other workers have shared. Return True if
-        a further claim may then find messages.
-        """
+    def _share_shards(self) -> None:
+        """Share the shards in which this worker runs long jobs, so that other workers can claim their other keys."""
         cutoff = time.monotonic() - START_WITHIN_S
         self._whole_shard_claims = [
             active_claim
@@ -246,15 +240,13 @@ class CallEngine(Engine):
             for active_claim in self._whole_shard_claims
             if active_claim.received_at < cutoff and not active_claim.claim.waiting
         ]
+        if not long_claims:
+            return
         with suppress(RelayError):  # The next round tries again.
-            if long_claims:
-                self.queue.narrow(long_claims)
-                self._whole_shard_claims = [
-                    active_claim for active_claim in self._whole_shard_claims if not active_claim.claim.is_narrowed
-                ]
-            if has_found_nothing:
-                return self.queue.refresh_narrowed_claims()
-        return False
+            self.queue.narrow(long_claims)
+        self._whole_shard_claims = [
+            active_claim for active_claim in self._whole_shard_claims if not active_claim.claim.is_narrowed
+        ]
 
     # Start.
 

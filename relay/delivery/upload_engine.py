@@ -91,8 +91,8 @@ class UploadEngine(CallEngine):
                 lambda active_claim: self._send_admitted(active_claim, self._preset_outcomes(active_claim)),
             )
 
-    def _share_shards(self, *, has_found_nothing: bool) -> bool:
-        return False  # A broker's fence may rely on each shard having a single owner.
+    def _share_shards(self) -> None:
+        """Keep the shards of claims with keys. A broker's fence may rely on a single owner for the keys of a shard."""
 
     def _time_calls(self, jobs: Sequence[ScheduledJob]) -> None:
         """Record nothing. The calls of this engine are uploads, and must not count in the metrics as sends."""

@@ -19,6 +19,7 @@ select *
 -- name: claim_given_shards
 select *
   from relay.take_shards({claims/claims/first_arguments}, %(stuck_since)s::bigint, %(watermarks)s, %(watermarks_of)s::float8,
+                         shared_claims => %(shared_claims)s::uuid[], skip_keys => %(skip_keys)s::jsonb, skip_ids => %(skip_ids)s::bigint[],
                          only_shards => %(shards)s::smallint[], max_ids => %(max_ids)s, max_id_by_key => %(max_id_by_key)s::jsonb,
                          only_max_ids => %(only_max_ids)s)
 
@@ -166,18 +167,24 @@ update relay.claims c
 returning c.token
 
 -- name: narrowed_claims
--- The messages in other workers' claims that narrow_to_keys has marked. A claim never gains messages, so the result stays complete. A null
--- id means that the message was deleted, so its key is unknown.
-select c.token, o.id, o.key
-  from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) open_claim
- cross join lateral (select * from relay.claims c where c.token = open_claim.token and c.worker ~ ' [(]keys only[)]$' offset 0) c
- cross join lateral unnest(c.ids, array(select s.shard from unnest(c.shards, c.counts) as s (shard, messages)
-                                         cross join generate_series(1, s.messages))) as claimed (id, shard)
-  left join lateral (
-       select o.id, o.key from relay.outbox o
-        where o.sink = %(sink)s and o.shard = claimed.shard and o.run_at is null and o.id = claimed.id
-        limit 1) o on true
- where open_claim.sink = %(sink)s collate "C" and open_claim.token <> all(%(own)s::uuid[])
+-- The messages in other workers' claims that narrow_to_keys has marked, or that have no key and are `age` seconds old. A count of 0 stands
+-- for messages that wait for a stuck key. A claim never gains messages, so the result stays complete. A null id means that the message was
+-- deleted, so its key is unknown.
+select message.token, message.id, message.key
+  from (select c.token, o.id, o.key, c.is_marked, bool_or(o.key is not null) over (partition by c.token) as has_keys
+          from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) open_claim
+         cross join lateral (select c.*, c.worker ~ ' [(]keys only[)]$' as is_marked from relay.claims c
+                              where c.token = open_claim.token
+                             offset 0) c
+         cross join lateral unnest(c.ids, array(select s.shard from unnest(c.shards, c.counts) as s (shard, messages)
+                                                 cross join generate_series(1, s.messages))) as claimed (id, shard)
+          left join lateral (
+               select o.id, o.key from relay.outbox o
+                where o.sink = %(sink)s and o.shard = claimed.shard and o.run_at is null and o.id = claimed.id
+                limit 1) o on true
+         where open_claim.sink = %(sink)s collate "C" and open_claim.token <> all(%(own)s::uuid[])
+           and (c.is_marked or 0 <> all (c.counts) and c.claimed_at <= clock_timestamp() - make_interval(secs => %(age)s))) message
+ where message.is_marked or not message.has_keys
 
 -- name: shares
 -- The priority and fairness group of these claimed messages. Messages that have neither are omitted.

@@ -7,12 +7,14 @@
 -- became ready under an old id. A "slice" is either the returned messages of a shard (`came_back`), or its other messages.
 
 -- name: state
--- The scheduler's stored state (only for a sink with a rate or a window), the value of `returned`, and the claimed shards. Returns no row
--- while the sink is paused or being resharded, or while an upgrade is still building outbox_keys for an ordered sink.
+-- The scheduler's stored state (only for a sink with a rate or a window), the value of `returned`, the shards of the claims that are not
+-- `shared`, and the hashes of `running_keys`. Returns no row while the sink is paused or being resharded, or while an upgrade is still
+-- building outbox_keys for an ordered sink.
 select (select p.shares::text from (select s.name as sink) target_sink cross join lateral ({rate_limits/rate_limits/row}) p),
        ({claims/claims/first_returned}),
        array(select unnest(c.shards) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c
-              where c.sink = %(sink)s collate "C")
+              where c.sink = %(sink)s collate "C" and c.token <> all (%(shared)s::uuid[])),
+       array(select relay.hash_of(key, null) from unnest(%(running_keys)s::text[]) as key)
   from relay.sinks s
  where s.name = %(sink)s and s.paused_at is null and not s.resharding
    and (not %(ordered)s or exists (select from pg_index i where i.indexrelid = to_regclass('relay.outbox_keys') and i.indisvalid))

@@ -402,7 +402,8 @@ begin
                limit (select least(case when sum(f.weight) > max_bytes then relay.cut_by_size(array_agg(f.weight), max_bytes) end,
                                    case when only_max_ids then relay.common_length(array_agg(f.id), max_ids) end)
                         from oldest f)) kept
-       group by kept.shard
+       -- Waiting messages get an entry of their own, with the count 0. That tells other workers that the claim has keys.
+       group by kept.shard, kept.must_wait is true
     ), claim as (
       insert into relay.claims (token, sink, shards, counts, worker, claimed_at, locked_until, ids)
       select token, sink, array_agg(b.shard), array_agg(coalesce(cardinality(b.ids), 0)), worker, v_at,

@@ -141,8 +141,7 @@ class Choice:
             if has_taken_all and len(messages) < quota:
                 if is_turn:
                     self._exhausted_shares.add(share)
-                # A share keeps the rest of its turn only if its messages are in a shard that another worker has
-                # claimed.
+                # A share keeps the rest of its turn only if its messages wait for a busy shard or key.
                 first_id = first_ids.get(group)
                 is_in_busy_shard = self._is_ordered and first_id and first_id not in self.view.skip_ids
                 if not is_in_busy_shard:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from typing import Any
+from uuid import UUID
 
 from relay.basics.statements import statement
 from relay.claims.claim import NextShares, Row, payload_bytes
@@ -73,24 +74,32 @@ class PriorityChooser:
         """Choose the next batches by priority and group."""
         self.is_enabled = self.has_backlog = True
 
-    def choose(self, limit: int, skip_ids: Collection[int] = (), busy_shards: Collection[int] = ()) -> Choice | None:
+    def choose(
+        self,
+        limit: int,
+        skip_ids: Collection[int] = (),
+        busy_shards: Collection[int] = (),
+        shared_tokens: Collection[UUID] = (),
+        running_keys: Collection[str] = (),
+    ) -> Choice | None:
         """Return the choice of up to `limit` messages for the next claim, or None if it should take the oldest.
 
         Args:
             skip_ids, busy_shards: ids and shards to leave out, because an earlier try could not claim them.
+            shared_tokens: the claims whose shards count as free.
+            running_keys: the keys in those claims, which are left out.
         """
         self._is_contested = False
         if not self.is_choosing:
             return None
-        state = self._query("state", {})
+        state = self._query("state", {"shared": list(shared_tokens), "running_keys": list(running_keys)})
         if not state:
             return None
-        ((stored_shares, returned_after, claimed_shards),) = state
+        ((stored_shares, returned_after, claimed_shards, busy_keys),) = state
         self._watermarks.follow(self._database)
         self._watermarks.advance(self._database)
-        view = View(
-            self._query, self._watermarks.snapshot, returned_after, {*claimed_shards, *busy_shards}, set(skip_ids)
-        )
+        busy_shards = {*claimed_shards, *busy_shards}
+        view = View(self._query, self._watermarks.snapshot, returned_after, busy_shards, busy_keys, set(skip_ids))
         if self._cache.generation != view.watermarks.generation or self._cache.choices >= CACHE_LIFETIME_CHOICES:
             self._cache = ChoiceCache(len(view.watermarks.after), view.watermarks.generation)
         self._cache.choices += 1

@@ -39,12 +39,15 @@ class View:
     """The id just below the first message that has become ready again under an old id, as after a retry."""
     busy_shards: set[int]
     """The shards that other workers have claimed."""
+    busy_keys: Collection[int]
+    """The hashes of the keys that are being sent, in shards that are not busy."""
     skip_ids: set[int] = field(default_factory=set)
     """The ids that are chosen already, or that an earlier try could not claim."""
 
     def exclusion_params(self, skip_keys: Collection[int]) -> dict[str, Any]:
-        """Return the parameters that exclude `skip_ids`, `busy_shards` and the given keys from a read."""
-        return {"skip": Ids(self.skip_ids), "busy_shards": Ids(self.busy_shards), "keys": Ids(skip_keys)}
+        """Return the parameters that exclude `skip_ids`, whatever is busy, and the given keys from a read."""
+        keys = Ids([*self.busy_keys, *skip_keys])
+        return {"skip": Ids(self.skip_ids), "busy_shards": Ids(self.busy_shards), "keys": keys}
 
 
 class Groups:

@@ -1,9 +1,12 @@
 """A long writer does not hold the watermarks back, and its messages keep their place."""
 
+import time
+
 import psycopg
 import pytest
 
 from relay.claims import queue, watermarks
+from relay.claims.priority.overtaking import Overtaking
 from relay.claims.queue import SharedState
 
 
@@ -31,6 +34,14 @@ def pass_writers(sink, worker, shared):
     assert shared.watermarks.snapshot.after[0] > first_id
 
 
+def next_batch(sink, worker):
+    """The first claim after a passed writer's commit is void, and the worker repeats it without a pause."""
+    woken_at = time.monotonic()
+    assert sink.round(worker) is None
+    assert worker.until_recheck(woken_at) == 0
+    return sink.round(worker)
+
+
 @pytest.mark.parametrize("in_savepoint", [False, True])
 def test_a_late_commit_is_not_overtaken_by_its_key(sink, in_savepoint):
     shared = SharedState(sink.settings)
@@ -41,7 +52,7 @@ def test_a_late_commit_is_not_overtaken_by_its_key(sink, in_savepoint):
         early = sink.insert("a", on=writer)
         pass_writers(sink, worker, shared)
     late = sink.insert("a")
-    assert sink.round(worker) == early + late
+    assert next_batch(sink, worker) == early + late
     assert sink.is_empty()
 
 
@@ -57,7 +68,7 @@ def test_two_long_writers_may_commit_in_either_order(sink, first):
         for key, writer, early in (writers[first], writers[1 - first]):
             writer.commit()
             late = sink.insert(key)
-            assert sink.round(worker) == early + late
+            assert next_batch(sink, worker) == early + late
             pass_writers(sink, worker, shared)
     assert sink.is_empty()
 
@@ -70,4 +81,27 @@ def test_what_a_passed_writer_adds_later_is_found_too(sink):
         pass_writers(sink, worker, shared)
         early += sink.insert("a", on=writer)
         pass_writers(sink, worker, shared)
-    assert sink.round(worker) == early
+    assert next_batch(sink, worker) == early
+
+
+def test_a_choice_by_priority_is_void_if_another_worker_notices_the_commit_first(sink, monkeypatch):
+    shared = SharedState(sink.settings)
+    worker, other = sink.worker(shared), sink.worker(shared)
+    read_keys = Overtaking._read_keys
+    confirm = shared.watermarks.confirm_passed_writers
+
+    def read_and_notice(*arguments):
+        chains = read_keys(*arguments)
+        confirm(other.database.query, shared.watermarks.snapshot)
+        return chains
+
+    with sink.transaction() as writer:
+        early = sink.insert("a", on=writer)
+        pass_writers(sink, worker, shared)
+    late = sink.insert("a", priority="urgent")
+    sink.insert(None, priority="low")
+    worker._chooser.enable()
+    monkeypatch.setattr(shared.watermarks, "advance", lambda _: None)
+    monkeypatch.setattr(Overtaking, "_read_keys", read_and_notice)
+    sink.drain(worker)
+    assert sink.keys(key="a") == early + late
