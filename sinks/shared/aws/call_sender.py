@@ -40,13 +40,18 @@ log = Events("sinks.sqs")  # SNS logs under this name too, because existing log 
 
 
 class CallSender:
-    """Sends one call. One thread calls `run`, and another may call `abandon` meanwhile."""
+    """Sends one call. One thread calls `run`, and another may call `abandon` meanwhile.
 
-    def __init__(self, call: Call, maker: EntryMaker, client: AwsClient, timeout: float) -> None:
+    Args:
+        ordered: `SinkConfig.ordered`.
+    """
+
+    def __init__(self, call: Call, maker: EntryMaker, client: AwsClient, timeout: float, *, ordered: bool) -> None:
         self.call = call
         self.client = client
         self._maker = maker
         self._timeout = timeout
+        self._ordered = ordered
         # A request needs time for its response, so no request starts in the second half of the timeout.
         self._start_deadline = time.monotonic() + timeout / 2
         self._destination_name = call.destination or ""
@@ -205,9 +210,9 @@ class CallSender:
         self._mark_in_doubt(request)
         reason = str(error) if isinstance(error, AwsError) else describe(type(error).__name__, str(error))
         outage = failed(SinkUnavailable(reason, unknown=True))
-        # Report an outage for a FIFO destination. A retry with backoff would let later messages of the group overtake
-        # these messages, unless the sink is ordered by key.
-        return outage if self._destination_name.endswith(".fifo") else AmbiguousFailure(reason, outage=outage)
+        if self._destination_name.endswith(".fifo") and not self._ordered:
+            return outage  # A retry with backoff would let later messages of the group overtake these messages.
+        return AmbiguousFailure(reason, outage=outage)
 
     def _store_receipt(self, entry: Entry, aws_id: str) -> None:
         if (receipts := self.call.origin.receipts) is not None:

@@ -114,7 +114,7 @@ class AwsSink[AwsOptionsT: AwsOptions, ClientT: AwsClient](ScheduledSink[AwsOpti
         self._discard(self._client)
 
     def _send(self, call: Call) -> Callable[[], None]:
-        sender = CallSender(call, self._maker, self._open(), self.config.send_timeout)
+        sender = CallSender(call, self._maker, self._open(), self.config.send_timeout, ordered=self.config.ordered)
         with WATCHER.time_limit(self.config.send_timeout, partial(self._abandon, sender)):
             results = sender.run()
         if sender.has_bad_credentials:

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from sinks.base import DELIVERED, Message, SinkUnavailable
+from sinks.base import DELIVERED, Message, Retry, SinkUnavailable
 from sinks.testing import message
 from tests.harness.sqs_sinks import opened, outcomes_or_nothing, send
 from tests.servers.sqs_answers import Answer, Call, Cut, Failures, Fault, Slow
@@ -120,3 +120,15 @@ def test_fifo_group_does_not_pass_an_unanswered_call(sqs_stub):
     with opened(sqs_stub.client, queue="orders.fifo", in_flight=1) as sink, suppress(SinkUnavailable):
         send(sink, [message(number, key="k") for number in range(30)])
     assert len(sqs_stub.bodies()) == 10
+
+
+def test_one_server_error_is_no_outage_of_an_ordered_sink(sqs_stub):
+    def fail_one(call):
+        return Fault("InternalFailure", 500) if call.entries[0]["MessageBody"].startswith("[1,") else None
+
+    sqs_stub.on_send = fail_one
+    with opened(sqs_stub.client, queue="orders.fifo", ordered=True) as sink:
+        _, failed, follower = send(sink, [message(number, key="k") for number in range(3)])
+    assert isinstance(failed, Retry)
+    assert not failed.counted
+    assert follower is not DELIVERED
