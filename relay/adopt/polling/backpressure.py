@@ -123,7 +123,6 @@ class Backpressure:
         self._health = health
         self._floors = floors
         self._fair_sinks = {sink.name for sink in sinks if sink.fair_by}
-        self._key_bound_sinks = {sink.name for sink in sinks if _makes_one_call_per_key(sink)}
         self._refusing = Duration()
         self._unconfirmed = Duration()
         self._buffers: list[Buffer] = []
@@ -193,7 +192,7 @@ class Backpressure:
             size = small_size
         elif buffer.sink in self._fair_sinks:
             size = ahead
-        elif buffer.sink in self._key_bound_sinks:
+        elif any(sink.name == buffer.sink and _makes_one_call_per_key(sink) for sink in self._poller.sinks):
             size = self._rows_in(buffer, BATCHES_BUFFERED_FOR_KEYS)
         else:
             size = small_size

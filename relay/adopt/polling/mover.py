@@ -160,6 +160,7 @@ class Mover:
                 # With outdated column types, some rows would fail, and would then be skipped and overtaken.
                 version = (self._database.connections, row.columns)
                 if not self.poller.needs_check(version, was_just_checked=was_just_checked):
+                    self.poller.follow_order(row.shards or {})
                     return self._run_batch(conn, self._state_of(row))
                 self.poller.check_tables(conn, version)
         return None

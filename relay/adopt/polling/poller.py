@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable
+from collections.abc import Collection, Hashable, Mapping
 from typing import Any, Final
 
 import psycopg
@@ -39,20 +39,27 @@ class Poller:
     """
 
     def __init__(self, transfer: Transfer, sinks: Collection[SinkSettings], sleep: Sleep) -> None:
-        ordered_sinks = [sink for sink in sinks if sink.ordered and transfer.has_keys]
         # A strict sink takes an advisory lock for each job, and the server can hold only so many.
         may_grow = transfer.has_only_row_locks and not any(sink.strict for sink in sinks)
         self.transfer = transfer
-        self.keeps_order = bool(ordered_sinks)
+        self.sinks = sinks
+        """The sinks, with the order that they had in the database at the last poll."""
         self.size = BatchSize(transfer.adoption, transfer.large_batch if may_grow else 0)
         self.skip_list = SkipList(transfer.adoption.name)
         self._adapter = transfer.adoption.adapter
-        self._blocks_keys = any(sink.after_dead == "block" for sink in ordered_sinks)
         self._sleep = sleep
         self._rehearse = False
         self._checked_version: Hashable = None
         self._table_check = Interval(TABLE_CHECK_INTERVAL_S)
         self._lock_search = Interval(LOCK_SEARCH_INTERVAL_S)
+
+    @property
+    def keeps_order(self) -> bool:
+        return self.transfer.has_keys and any(sink.ordered for sink in self.sinks)
+
+    def follow_order(self, stored_shards: Mapping[str, int]) -> None:
+        """Treat each sink whose configuration omits `order` as the database has it, as its workers do."""
+        self.sinks = [sink.with_stored_order(stored_shards.get(sink.name, 0)) for sink in self.sinks]
 
     def needs_check(self, version: Hashable, *, was_just_checked: bool) -> bool:
         """Return whether `check_tables` is due, as it is periodically and whenever `version` has changed."""
@@ -75,7 +82,8 @@ class Poller:
             generation: a value that changes whenever rows may have returned to the table. None if that can happen at
                 any time.
         """
-        blocks_keys = self._blocks_keys and mode.is_outbox
+        has_blocking_sink = any(sink.after_dead == "block" for sink in self.sinks)
+        blocks_keys = self.keeps_order and has_blocking_sink and mode.is_outbox
         # Ordered tables get no scan floor. An update can make a row below the floor due, and the later rows of its key
         # would then overtake it.
         generation = None if generation is None or self.keeps_order else (generation, self._checked_version)

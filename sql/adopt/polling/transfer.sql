@@ -22,6 +22,7 @@ select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adopti
 -- The values for `State` in relay/adopt/polling/rounds.py. This needs a snapshot from after `begin` has taken its lock.
 select exists (select from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s) as has_sink,
        exists (select from relay.sinks s where s.name = %(sink)s and (s.resharding or s.paused_reason is not null)) as is_paused,
+       (select json_object_agg(s.name, s.shards) from relay.sinks s where s.shards > 0) as shards,
        c.share, c.adoption is not null and c.finished_at is null as may_return, c.shadow is true as shadow,
        coalesce(c.changed_at::text, '') as version, ({adopt/polling/transfer/lock_order}) as has_turn,
        (select string_agg(concat(a.attname, ':', a.atttypid), ',' order by a.attnum) from pg_attribute a

@@ -103,6 +103,20 @@ def test_a_row_that_cannot_be_copied_stays_and_its_key_waits_if_the_sink_says_so
     assert values(kafka, topic) == "13459"
 
 
+def test_a_key_waits_for_its_row_only_once_the_default_order_is_applied(outbox, redis_url, redis_client):
+    stream = {"type": "redis-stream", "url": redis_url}
+    damaged = f"{FIVE}; {OTHER}; update outbox set version = 'one' where payload = '2'"
+    outbox.sql(f"{TABLE}; {damaged}")
+    outbox.configure({"main": {**stream, "order": "none"}}, adopt={"outbox": ADOPT})
+    outbox.configure({"main": stream}, adopt={"outbox": ADOPT}, applied=False)
+    with outbox.relay():
+        wait_until(lambda: redis_client.xlen("main") == 5)
+        assert outbox.run_relay("apply").returncode == 0
+        outbox.sql(damaged.replace("'a'", "'c'"))
+        wait_until(lambda: outbox.sql("select from outbox where aggregate = 'b'") == [])
+        assert outbox.sql("select count(*) from outbox where aggregate = 'c'") == [(4,)]
+
+
 def test_the_check_passes_again_soon_after_a_row_is_mended(outbox):
     outbox.sql(f"{TABLE}; {FIVE}; update outbox set payload = to_json(repeat('x', 3000000)) where id = 2")
     outbox.configure(adopt={"outbox": ADOPT}, order="key", after_dead="block")
