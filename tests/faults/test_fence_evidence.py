@@ -68,7 +68,8 @@ def test_connection_breaks_between_the_script_and_wait(
 def test_a_mark_does_not_speak_of_a_dead_message_with_a_new_id(
     relay_database_url: str, redis_url: str, redis_client: redis.Redis
 ) -> None:
-    sinks = {"main": {"type": "redis-stream", "url": redis_url, "max_attempts": 1}}
+    # An ordered sink would look below its watermark for the reused id only after a minute.
+    sinks = {"main": {"type": "redis-stream", "url": redis_url, "max_attempts": 1, "order": "none"}}
     redis_client.set("main", "no stream")
     with Served(relay_database_url, sinks) as here:
         here.sql("insert into relay.outbox (kind, payload, created_at) values ('made', '0', 'infinity')")

@@ -27,14 +27,12 @@ from tests.harness.maintenance import maintain
 from tests.servers.base import wait_until
 
 QUICK: Mapping[str, Any] = {"max_attempts": 2, "backoff": {"base": "10ms", "max": "20ms"}}
-NEVER_BLOCKING: Mapping[str, Any] = {"order": "none", "after_dead": "skip"}
-"""These tests wait until each message is delivered or dead, so a dead one must not block its key."""
 
 
 def _whole(keys: Mapping[str, Any]) -> dict[str, Any]:
     """With what is not said; `shards` only where there is an order, so that a test may give it for both."""
     ordered = keys.get("order") == "key"
-    return {**QUICK, **NEVER_BLOCKING, **{key: value for key, value in keys.items() if ordered or key != "shards"}}
+    return {**QUICK, **{key: value for key, value in keys.items() if ordered or key != "shards"}}
 
 
 class Served:
