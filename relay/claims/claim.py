@@ -136,7 +136,7 @@ class Settled(TypedDict):
 
 
 class ClaimInfo(TypedDict):
-    """The last row of a claim function's result. Only `relay.take_shards` gives `each` and `has_switch`."""
+    """The last row of a claim function's result. Only `relay.take_shards` gives the fields from `each` on."""
 
     settled: Settled | None
     """The result of a settle in the same call."""
@@ -156,6 +156,8 @@ class ClaimInfo(TypedDict):
     """The limit on the number of messages that the claim took from each shard."""
     has_switch: NotRequired[bool]
     """True if another ordered sink is handing over keys to this sink."""
+    has_skipped: NotRequired[bool]
+    """True if the claim has passed over a message without a key, because another transaction is changing it."""
 
 
 class ClaimResult(NamedTuple):

@@ -140,7 +140,10 @@ class ShardQueue(Queue):
                 "max_ids": Ids([message.id for message in candidates]),
             }
             params |= _sharing_params(shared_claims)
-            return self._claim_shards("claims/claims/claim_given_shards", snapshot, params, conn)
+            result = self._claim_shards("claims/claims/claim_given_shards", snapshot, params, conn)
+            if result.info["has_skipped"] and not result.rows:
+                locked_ids.append(candidates[0].id)
+            return result
 
         self._busy_shards = set()
         if self._sizer.without_data:
@@ -149,10 +152,9 @@ class ShardQueue(Queue):
             self.refresh_narrowed_claims()
         shared_claims = self._shared_claims(None)
         running_keys = {key for rows in shared_claims.values() for _, key in rows if key is not None}
+        locked_ids: list[int] = []
         for _ in range(MAX_CHOICES):
-            choice = self._chooser.choose(
-                limit, busy_shards=self._busy_shards, shared_tokens=shared_claims, running_keys=running_keys
-            )
+            choice = self._chooser.choose(limit, locked_ids, self._busy_shards, shared_claims, running_keys)
             self._busy_shards = choice.view.busy_shards if choice else set()
             if not (choice and choice.messages):
                 break
@@ -208,7 +210,8 @@ class ShardQueue(Queue):
             self._shards_per_claim = share(self._settings.shards, self._settings.workers) if is_full else full_shards
         self._chooser.claimed_oldest(result.rows, limit, has_more=full_shards > 0 or has_left_shards)
         self._must_share = full_shards > 0 or (self.has_backlog and not has_left_shards)
-        return result._replace(snapshot=None if shared_claims else snapshot)
+        has_gaps = bool(shared_claims) or result.info["has_skipped"]
+        return result._replace(snapshot=None if has_gaps else snapshot)
 
     def _shared_claims(self, delivered_claim: Claim | None) -> dict[UUID, list[_IdAndKey]]:
         """Return the messages of the claims whose shards this worker may take, by token. Those are the narrowed claims,

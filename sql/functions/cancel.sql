@@ -17,25 +17,37 @@ comment on function relay.withdraw is
 
 -- The caller's row locks keep out the claims of unordered sinks, which skip locked rows. The claims of ordered sinks lock shards instead,
 -- so this function takes the shards' advisory locks too. With both locks held, a new snapshot shows every earlier claim.
+-- Those claims do skip a locked message without a key. For such messages, it is enough to let a claim in progress finish. The shard's lock
+-- is then released, so that its other messages do not wait for the caller's commit.
 create or replace function relay.unclaimed(places tid[], wait boolean) returns tid[]
 language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 declare
   v_sink text;
   v_shard integer;
+  v_has_keys boolean;
   v_claimed bigint[];
 begin
-  for v_sink, v_shard in
-    select distinct o.sink, o.shard from relay.outbox o
+  for v_sink, v_shard, v_has_keys in
+    select o.sink, o.shard, bool_or(o.key is not null) from relay.outbox o
      where o.ctid = any(places)
        and case when o.run_at is null then (select s.shards > 0 from relay.sinks s where s.name = o.sink) end
+     group by o.sink, o.shard
   loop
-    if wait then
-      perform pg_advisory_xact_lock_shared(hashtext('relay shard of ' || v_sink), v_shard);
-    elsif not pg_try_advisory_xact_lock_shared(hashtext('relay shard of ' || v_sink), v_shard) then
-      places := array(select o.ctid from relay.outbox o
-                       where o.ctid = any(places) and (o.run_at is not null or o.sink <> v_sink or o.shard <> v_shard));
-    end if;
+    begin
+      if wait then
+        perform pg_advisory_xact_lock_shared(hashtext('relay shard of ' || v_sink), v_shard);
+      elsif not pg_try_advisory_xact_lock_shared(hashtext('relay shard of ' || v_sink), v_shard) then
+        places := array(select o.ctid from relay.outbox o
+                         where o.ctid = any(places) and (o.run_at is not null or o.sink <> v_sink or o.shard <> v_shard));
+      end if;
+      if not v_has_keys then
+        raise no_data_found;
+      end if;
+    exception
+      when no_data_found then
+        null;  -- Only a rollback releases the lock. This block writes nothing, so it uses no transaction id.
+    end;
   end loop;
   v_claimed := array(select unnest(relay.newly_claimed(s.sink, '{}'))
                        from (select distinct o.sink from relay.outbox o where o.ctid = any(places)) s);

@@ -384,11 +384,11 @@ begin
   if new.on_duplicate = 'keep' then
     v_old := array[v_new];
   else
-    -- In an unordered sink, the new message inherits the old message's position. Otherwise, a message that is replaced often would never
+    -- Unless a key orders it, the new message inherits the old message's position. Otherwise, a message that is replaced often would never
     -- reach the front of a backlog.
     select o.ctid into v_first from relay.outbox o, relay.outbox n, relay.sinks s
      where o.ctid = any(v_old) and n.ctid = v_new and s.name = new.sink
-       and coalesce(o.run_at, n.run_at) is null and s.shards = 0
+       and coalesce(o.run_at, n.run_at) is null and (s.shards = 0 or coalesce(o.key, n.key) is null)
      order by o.id limit 1;
     if found then
       update relay.outbox o

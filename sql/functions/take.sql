@@ -355,6 +355,7 @@ begin
     -- 3. Read, claim and return their first messages. Another worker holds a shard's lock until its claim is visible, and this
     -- snapshot is younger than our lock. So a shard that is in no claim by now is ours, and what its last owner delivered is gone.
     -- It must be one statement: the rows are not locked, and the same snapshot must show how far a stuck key may be sent.
+    -- Whoever changes a message without a key holds only its row lock (see relay.unclaimed). A row whose xmax is 0 has none.
     return query
     with returned (after) as materialized (
       select r.id from relay.returned_after(sink, server, since, older_xids, returned_after) r
@@ -380,7 +381,10 @@ begin
                  and not only_max_ids and (table returned) < slice.watermark
                  and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id in (select unnest(skip_ids))))
                  and (max_id_by_key is null or r.id <= (max_id_by_key ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
-                 and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
+                 and case when r.xmax <> 0 and r.key is null
+                           and r.ctid is distinct from (select l.ctid from relay.outbox l where l.ctid = r.ctid for update skip locked)
+                          then set_config('relay.has_skipped', 'on', true) is null
+                          else r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id) end
                order by r.id
                limit v_each)
              union all
@@ -389,7 +393,10 @@ begin
                where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.id > slice.watermark and r.id <= slice.max_id
                  and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id in (select unnest(skip_ids))))
                  and (max_id_by_key is null or r.id <= (max_id_by_key ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
-                 and (r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id))
+                 and case when r.xmax <> 0 and r.key is null
+                           and r.ctid is distinct from (select l.ctid from relay.outbox l where l.ctid = r.ctid for update skip locked)
+                          then set_config('relay.has_skipped', 'on', true) is null
+                          else r.dedupe_key is null or relay.may_claim(sink, r.dedupe_key, r.id) end
                order by r.id
                limit v_each)
              order by id
@@ -424,7 +431,8 @@ begin
     end if;
   end loop;
   v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns is true,
-                                    'server', v_server, 'last_id', v_last_id, 'each', v_each, 'has_switch', v_has_switch);
+                                    'server', v_server, 'last_id', v_last_id, 'each', v_each, 'has_switch', v_has_switch,
+                                    'has_skipped', current_setting('relay.has_skipped', true) is not distinct from 'on');
   return next v_last;
 end
 $$;

@@ -1,0 +1,55 @@
+"""In an ordered sink, a transaction that changes a message without a key delays no other message."""
+
+import pytest
+
+from relay.claims import queue, watermarks
+
+
+@pytest.fixture
+def sink(ordered, monkeypatch):
+    monkeypatch.setattr(queue, "UPKEEP_MESSAGES", 0)
+    monkeypatch.setattr(watermarks, "ADVANCE_INTERVAL_S", 0.0)
+    monkeypatch.setattr(watermarks, "MAX_TIME_SHARE", 1e9)
+    return ordered(shards=1)
+
+
+@pytest.mark.parametrize("change", ["relay.cancel('d')", "relay.reschedule('d', '2999-01-01')"])
+@pytest.mark.parametrize("is_committed", [True, False])
+def test_a_change_holds_only_its_own_message(sink, change, is_committed):
+    worker = sink.worker()
+    sink.insert(None)
+    changed = sink.insert(None, dedupe_key="d")
+    others = sink.insert(None, "a")
+    sink.round(worker, limit=1)
+    with sink.transaction() as conn:
+        assert conn.execute(f"select {change}").fetchone() == (True,)
+        assert sink.round(worker) == others
+        if not is_committed:
+            conn.rollback()
+    assert sink.round(worker) == (None if is_committed else changed)
+
+
+def test_priorities_apply_behind_a_message_that_is_being_cancelled(sink):
+    sink.insert(None, priority="low")
+    sink.insert(None, priority="urgent", dedupe_key="d")
+    urgent = sink.insert(None, priority="urgent")
+    with sink.transaction() as conn:
+        conn.execute("select relay.cancel('d')")
+        assert sink.round(sink.worker(), limit=1) == urgent
+
+
+def test_a_message_with_a_key_is_not_overtaken_while_it_is_being_cancelled(sink):
+    ids = sink.insert("a", dedupe_key="d") + sink.insert("a")
+    with sink.transaction() as conn:
+        conn.execute("select relay.cancel('d')")
+        assert sink.round(sink.worker()) is None
+        conn.rollback()
+    assert sink.round(sink.worker()) == ids
+
+
+def test_a_replacement_keeps_its_place_in_a_backlog(sink):
+    sink.insert(None, dedupe_key="d", on_duplicate="replace", kind="old")
+    sink.insert(None, kind="other")
+    sink.insert(None, dedupe_key="d", on_duplicate="replace", kind="new")
+    sink.drain()
+    assert [message.kind for message in sink.log] == ["new", "other"]
