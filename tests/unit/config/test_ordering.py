@@ -37,6 +37,7 @@ UNORDERED = {
     "celery on rabbitmq": RABBITMQ + 'envelope = "celery"',
     "plug-in": 'type = "scripted"\nfolder = "."',
     "fair by the key": LOCAL + 'fair_by = "{key}"',
+    "fair by the key, with a default": LOCAL + 'fair_by = "{key:none}"',
     "many streams in a cluster": CLUSTER + 'stream = "{kind}"',
     "random partitioner": KAFKA + 'client.partitioner = "random"',
     "no idempotence": KAFKA + 'client."enable.idempotence" = false',
