@@ -245,6 +245,14 @@ def test_messages_wait_while_a_work_queue_would_discard_unread_ones(nats, sink):
     assert (state["first_seq"], state["last_seq"]) == (1, 2)
 
 
+def test_an_interest_stream_s_filters_apply_after_its_transform(nats, sink):
+    name = nats.new_stream(retention="interest", subject_transform={"src": ">", "dest": "stored.>"})
+    config = {"durable_name": "c", "ack_policy": "explicit", "filter_subject": "stored.>"}
+    nats.api(f"CONSUMER.DURABLE.CREATE.{name}.c", stream_name=name, config=config)
+    assert sink(subject=f"{name}.a").send(batch([message(1)])) == [DELIVERED]
+    assert nats.api(f"STREAM.INFO.{name}")["state"]["messages"] == 1
+
+
 @pytest.mark.long
 def test_a_stream_that_never_acknowledges_is_an_unavailable_destination(nats, sink, stream):
     nats.change(stream, no_ack=True)

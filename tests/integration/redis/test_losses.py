@@ -156,6 +156,14 @@ def test_a_primary_that_is_demoted_during_the_wait_has_not_denied_it():
             assert sending.exception().unknown
 
 
+def test_a_replica_that_waits_for_its_first_copy_holds_nothing_back():
+    with run_redis(DEFAULT_VERSION, "--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "600") as primary:
+        with run_redis(DEFAULT_VERSION, "--replicaof", LOCALHOST, str(primary.port)), primary.client() as client:
+            wait_until(lambda: client.info("replication")["connected_slaves"])
+            with streams(primary.url) as sink:
+                assert (send(sink), calls(client, "wait")) == ([DELIVERED], 0)
+
+
 def test_a_tool_that_follows_the_replication_stream_is_no_replica():
     with run_redis() as server, server.client() as client, socket.create_connection((LOCALHOST, server.port)) as tool:
         tool.sendall(b"SYNC\r\n")
@@ -193,6 +201,15 @@ def test_maxlen_trims_nothing_that_a_group_needs(redis_url, redis_client, maxlen
             read(redis_client, "fast", 2000)
             assert send(sink, 50) == [DELIVERED] * 50
         assert maxlen <= redis_client.xlen("orders") < maxlen + 200
+
+
+def test_the_slowest_group_is_found_among_ids_of_different_lengths(redis_url, redis_client):
+    for sequence in range(1, 301):
+        redis_client.xadd("orders", {"n": sequence}, id=f"1-{sequence}")
+    for group, last_read in (("slow", "1-8"), ("fast", "1-250")):
+        redis_client.xgroup_create("orders", group, last_read)
+    with streams(redis_url, maxlen=100) as sink:
+        assert (names(send(sink)), redis_client.xlen("orders")) == (["Defer"], 300)
 
 
 @every_redis
