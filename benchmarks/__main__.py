@@ -1,7 +1,5 @@
 """Runs every benchmark, each in a process of its own; exits with the worst of their exit codes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

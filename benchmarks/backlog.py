@@ -3,8 +3,6 @@
 The commands run in this process, so their times leave out the start of Python. The drains go to a sink that discards.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import statistics

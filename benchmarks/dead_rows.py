@@ -4,8 +4,6 @@ An hour of 50 jobs a second is modelled: its first and last seconds run at that 
 as they can. So the dead rows are real, and only the tables that change with the clock are smaller than after an hour.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

@@ -3,8 +3,6 @@
 `--backlog 10000000` is the full size of the second part. It takes minutes, and several GB of disk.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import tempfile

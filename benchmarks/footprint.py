@@ -1,7 +1,5 @@
 """What an ordinary installation costs its database: idle, and at ten messages a second, beside two job queues."""
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

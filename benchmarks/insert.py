@@ -1,7 +1,5 @@
 """What an insert costs: with and without routing, and for a single row against a plain table."""
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

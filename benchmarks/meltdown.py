@@ -6,8 +6,6 @@ a time: as many dead rows lie in the way, and a claim has as much time before th
 messages is delayed, and a tenth fails once.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import statistics

@@ -1,7 +1,5 @@
 """The load of `meltdown.py`: a steady producer, and the two consumers."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 import time

@@ -1,7 +1,5 @@
 """The samples of `meltdown.py`, and their pictures."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

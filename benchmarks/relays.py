@@ -1,7 +1,5 @@
 """A real relay process for benchmarks that want one."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a benchmark says: a table for people, and a JSON file with machine, versions and command at its head."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

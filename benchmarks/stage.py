@@ -1,7 +1,5 @@
 """What the benchmarks measure on: a fresh PostgreSQL with the relay's schema, and meters on it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence

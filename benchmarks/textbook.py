@@ -3,8 +3,6 @@
 Written as such loops are written: jsonb parsed and dumped, one job a push in a pipeline, done rows marked.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

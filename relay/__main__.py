@@ -4,8 +4,6 @@ It makes sure that `relay` and `sinks` are imported from this package, even if a
 with the same names.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

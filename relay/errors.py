@@ -1,7 +1,5 @@
 """The package's exceptions. All derive from `RelayError`, and `exit_code` is the exit code of the command."""
 
-from __future__ import annotations
-
 SETUP_COMMAND = "relay apply --setup"
 RUN_SETUP = f"as the owner, run: {SETUP_COMMAND}"
 """The advice in every error about a missing step of the setup of an adopted table."""

@@ -1,7 +1,5 @@
 """`make release`: gives the working tree the next version, and names the top of the changelog after it."""
 
-from __future__ import annotations
-
 import math
 import re
 import sys

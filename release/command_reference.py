@@ -1,7 +1,5 @@
 """A Markdown extension that fills the site's command reference with the `--help` text of every command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The files that repeat the version, because their tools read no other file: the gem, the chart and the image."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

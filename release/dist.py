@@ -3,8 +3,6 @@
 The same commit gives the same bytes, because no file has the time of the build.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import os

@@ -3,8 +3,6 @@
 An archive, a shallow clone, the gem, the chart and the image have no history from which they could count a version.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The script of `relay migrate --sql` fits one version. This one has the parts for
 database and an old one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from graphlib import TopologicalSorter
 from itertools import pairwise

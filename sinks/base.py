@@ -10,8 +10,6 @@ PostgreSQL: the relay alone decides what happens next. To write one:
 3. run the contract suite over it.
 """
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence

@@ -3,8 +3,6 @@
 The doctor calls `examine` once, on an object that sends nothing and was not opened, and closes it afterwards.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from typing import Final, Literal, NamedTuple, Self

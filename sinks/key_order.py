@@ -10,8 +10,6 @@ If `SinkConfig.ordered` is true, a sink must not send a message after an undeliv
     return outcomes.complete()
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property

@@ -3,8 +3,6 @@
 Messages are kept by sink name until `forget` is called. A test can choose the outcomes with a hook.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 

@@ -6,8 +6,6 @@ The grammar is our own. `pytimeparse` does not read milliseconds, `durationpy` d
 `humanfriendly` does not read `1h30m`. Pydantic's `ByteSize` reads `1,5MB` as one byte.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime

@@ -7,8 +7,6 @@ A cut-over asks a `Tracked` sink which of the ledger's jobs have finished.
 The methods of these classes are called on an object that was not opened and sends nothing; it is closed afterwards.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

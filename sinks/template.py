@@ -5,8 +5,6 @@
 default, because job tables often store their default queue as an empty string. `{{` and `}}` are literal braces.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

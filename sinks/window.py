@@ -5,8 +5,6 @@ not opened and sends nothing. After a failure, the relay closes that instance an
 finished` also calls `load`, and reads the failed jobs of a `KeepsFailures` sink.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator
 from typing import ClassVar, NamedTuple

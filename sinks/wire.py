@@ -1,7 +1,5 @@
 """Encodings that all sinks share: JSON, header values, timestamps and the names of shadow destinations."""
 
-from __future__ import annotations
-
 import json
 import re
 import struct

@@ -1,7 +1,5 @@
 """Runs the contestants in turns, and reports the medians of their rounds."""
 
-from __future__ import annotations
-
 import argparse
 import signal
 import statistics

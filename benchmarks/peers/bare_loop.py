@@ -3,8 +3,6 @@
 Arguments: the database's URL, Kafka's bootstrap servers, the topic.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

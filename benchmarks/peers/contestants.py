@@ -1,7 +1,5 @@
 """The contestants: how each is started and tuned, and how messages are written for it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack

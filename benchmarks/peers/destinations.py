@@ -1,7 +1,5 @@
 """The places where contestants deliver. Each counts its messages cheaply, and returns their numbers for the check."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager

@@ -4,8 +4,6 @@ One statement and one durable commit delete the last batch, lock the next, and r
 holds or shards. Arguments: the database's URL, and that of Redis.
 """
 
-from __future__ import annotations
-
 import sys
 
 import psycopg

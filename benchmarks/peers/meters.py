@@ -1,7 +1,5 @@
 """The CPU time and the memory of processes with their descendants, and a way to suspend them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

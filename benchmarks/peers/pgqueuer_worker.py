@@ -4,8 +4,6 @@ It follows PgQueuer's guide "Performance Tuning": asyncpg, one direct connection
 batch for short jobs. Its tables stay durable, as those of all contestants are. Its own command also uses uvloop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from array import array

@@ -1,7 +1,5 @@
 """The results of a run: figures with their targets, and Markdown tables and a chart for the docs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The two kinds of round: a backlog that is delivered as fast as possible, and a steady rate."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

@@ -4,8 +4,6 @@ A named service records both when it applies or runs the adoption. The files wit
 tables are known from `relay.source_tables` and from their running relays.
 """
 
-from __future__ import annotations
-
 from relay.admin.ownership import SEE_SERVICES, NameTaken, OwnedName, Owners, describe_service, read_owners
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings

@@ -3,8 +3,6 @@
 Only the difference is written, so applying the same file again changes nothing and wakes no relay.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

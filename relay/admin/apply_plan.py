@@ -1,7 +1,5 @@
 """The plan of `relay apply`: the difference between the configuration file and the applied configuration."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The failed attempts of a message, as `relay.add_attempt` stores them."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from datetime import UTC, datetime

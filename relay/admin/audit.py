@@ -3,8 +3,6 @@
 A command wraps its work in `acting`. Code inside that block calls `record` in the transaction of each change.
 """
 
-from __future__ import annotations
-
 import getpass
 import json
 import os

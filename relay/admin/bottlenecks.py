@@ -3,8 +3,6 @@
 A cause is named only if the measurements clearly show it, because a wrong one sends the operator the wrong way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

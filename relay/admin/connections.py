@@ -1,7 +1,5 @@
 """The number of connections that relays need, and the warning when that is a large part of the server's."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from relay.basics.statements import statement

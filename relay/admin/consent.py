@@ -1,7 +1,5 @@
 """Refuses an apply that would affect another service, unless the user has asked for that."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, LiteralString, NamedTuple
 

@@ -7,8 +7,6 @@ flag of `relay reshard`, so that delivery resumes if the command dies.
 Messages that a relay is sending meanwhile stay in shard 0. Waiting for them would stop the sink during a long job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 

@@ -4,8 +4,6 @@ There may be millions, so they are read in pages by id, and each page is changed
 command continues when it is run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta

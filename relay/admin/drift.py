@@ -4,8 +4,6 @@ The comparison is the same as in `relay apply`, but ignores two normal differenc
 configuration omits, and an old relay's configuration during a rolling deployment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any, Final

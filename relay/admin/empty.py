@@ -1,7 +1,5 @@
 """Empties a copy of a database, so that its relays do not send the original's messages again."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from relay.admin import audit

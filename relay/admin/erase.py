@@ -10,8 +10,6 @@ Each batch of deletes is its own transaction, with its audit row. An interrupted
 All functions raise the errors of `Database.query`.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator

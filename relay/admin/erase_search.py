@@ -3,8 +3,6 @@
 Nothing here changes a row. All functions raise the errors of `Database.query`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import asdict, dataclass, replace

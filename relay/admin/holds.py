@@ -4,8 +4,6 @@ A row in `relay.holds` is enough to stop the messages, because every claim check
 from claiming and parking the backlog themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict, replace
 from datetime import datetime

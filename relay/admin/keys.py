@@ -1,7 +1,5 @@
 """Lists and releases stuck keys: ordering keys whose messages wait for an earlier one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple

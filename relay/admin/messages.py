@@ -4,8 +4,6 @@ There may be millions, so they are changed in batches by id, each in its own tra
 continues when it is run again.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

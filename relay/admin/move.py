@@ -5,8 +5,6 @@ switch holds back. Two rules keep a key in order between two ordered sinks. The 
 old sink is paused, so that it cannot send the end of a key whose beginning has moved.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator

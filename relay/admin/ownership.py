@@ -3,8 +3,6 @@
 A service is the value of a file's `service` key. None stands for the files without that key, which form one service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Literal, LiteralString, NamedTuple
 

@@ -1,7 +1,5 @@
 """Pauses and resumes a sink. Every relay notices at its next claim."""
 
-from __future__ import annotations
-
 from relay.admin import audit
 from relay.basics.statements import statement
 from relay.database.connection import Database

@@ -5,8 +5,6 @@ of Google and Amazon pass on deletes only if that index is a primary key. Every 
 between `prepare` and `finish`. During that time, relays also run no DDL.
 """
 
-from __future__ import annotations
-
 from psycopg import Error
 
 from relay.basics.statements import statement

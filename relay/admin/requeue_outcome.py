@@ -6,8 +6,6 @@ message that is gone counts as delivered only if nothing suggests that somebody 
 Recording every delivery would make every settle more expensive. Revisit this if `relay.cancel` ever leaves a record.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime

@@ -10,8 +10,6 @@
 After an interruption, nothing of the sink is delivered until these steps are run again from the beginning.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

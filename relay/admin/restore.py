@@ -1,7 +1,5 @@
 """Detects what a restore or logical replication can leave, and repairs uncompiled routes and stale sequences."""
 
-from __future__ import annotations
-
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks

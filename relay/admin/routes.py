@@ -1,7 +1,5 @@
 """The rows of `relay.routes`, and the overlaps between the routes of different services."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The sinks and routes that `relay apply` has written to the database."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from relay.admin.routes import RouteRow

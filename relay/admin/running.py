@@ -5,8 +5,6 @@ instead, so that the key stays in use until the job has ended. The claim also la
 messages of the ordering key waiting.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID

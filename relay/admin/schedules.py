@@ -1,7 +1,5 @@
 """The rows of `relay.schedules`: stores them for `relay apply`, reads them, and pauses, resumes and runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Decides which problems concern the service that runs a check."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

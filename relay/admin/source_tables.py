@@ -1,7 +1,5 @@
 """Reads and changes the list of source tables, which `relay/telemetry/source_tables.py` watches."""
 
-from __future__ import annotations
-
 from relay.admin import audit
 from relay.admin.scope import Scope
 from relay.basics.statements import statement

@@ -1,7 +1,5 @@
 """Reads each sink's backlog and the running relays, and finds the problems of `relay status --check`."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections import Counter

@@ -1,7 +1,5 @@
 """Runs the adoptions of one process: a `Mover` for each valid `[adopt.NAME]`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, suppress

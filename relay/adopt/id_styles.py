@@ -1,7 +1,5 @@
 """Remembers how each custom table gets its message ids, so that `relay init` can give it the same ones again."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple, Self
 

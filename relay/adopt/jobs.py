@@ -1,7 +1,5 @@
 """A job as read from another library's table, and the message content that it is translated to."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

@@ -63,8 +63,6 @@ column without a time zone. `body` is text or bytea, never json, so that a body 
 job. `headers` is a JSON object as text, or null.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType

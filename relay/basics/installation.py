@@ -4,8 +4,6 @@ The package is not on a package index, so installing it by name would fail, or i
 record the package's source (`direct_url.json`, PEP 610), and the command uses that source again.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

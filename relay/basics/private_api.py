@@ -1,7 +1,5 @@
 """Guards the use of a library's private API, which any release of that library may change."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

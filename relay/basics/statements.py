@@ -1,7 +1,5 @@
 """Loads SQL statements from `sql/`: one file for each topic, with a line `-- name: NAME` before each statement."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import cache

@@ -1,7 +1,5 @@
 """Chooses a task's queues on each broker in the same way as kombu's transports, without connecting."""
 
-from __future__ import annotations
-
 from bisect import bisect
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The application class. All tasks pass through its `send_task`, whether from `delay`, canvas, beat or `retry`."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Adapts a result backend to tasks that wait in the outbox."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextvars import ContextVar
 from functools import partial

@@ -1,7 +1,5 @@
 """Sends task events and declares reply queues in a thread, so that a transaction need not wait for the broker."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import threading

@@ -1,7 +1,5 @@
 """Logs and counts the tasks that the outbox cannot take, and that go straight to the broker."""
 
-from __future__ import annotations
-
 import logging
 from traceback import walk_tb
 from typing import Any, Final

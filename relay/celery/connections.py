@@ -3,8 +3,6 @@
 An engine's `creator` may still borrow a connection from a pool. So no setting may outlast the transaction.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from contextlib import closing
 from contextvars import ContextVar, copy_context

@@ -3,8 +3,6 @@
 Workers forget a revoked id after three hours, or when they restart. A task can wait in the outbox for much longer.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The setting `outbox_database`, and the database that it names."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

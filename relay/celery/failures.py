@@ -1,7 +1,5 @@
 """Classifies a failed write on a private connection as an outage, a database refusal, or a Python error."""
 
-from __future__ import annotations
-
 from traceback import format_tb, walk_tb
 from typing import Final, Literal
 

@@ -1,7 +1,5 @@
 """Tracks the tasks in a transaction of Django or psycopg. `waiting.py` does the same for SQLAlchemy."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 These libraries take a lock when a task is sent, and release it only after the task has run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

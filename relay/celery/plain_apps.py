@@ -1,7 +1,5 @@
 """Warns of an application that is set up for the outbox, but has Celery's own class."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

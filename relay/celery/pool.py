@@ -5,8 +5,6 @@ is, and it does not matter whether the caller runs in an event loop. The thread 
 which the application's hooks may need.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

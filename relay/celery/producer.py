@@ -1,7 +1,5 @@
 """The producer that Celery's client gets in place of kombu's. It writes the task to the outbox."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field

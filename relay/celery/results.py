@@ -3,8 +3,6 @@
 The import connects Celery's signals, for any application class. `sinks/redis/results.py` describes the records.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from contextlib import suppress

@@ -4,8 +4,6 @@ A task with an `eta` waits in the outbox, where it can be cancelled and does not
 limit. A task's id is not its `dedupe_key`, because a retry has the same id, and would be dropped.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta

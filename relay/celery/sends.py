@@ -1,7 +1,5 @@
 """Pending Celery tasks, and how they are sent outside a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

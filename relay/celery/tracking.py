@@ -7,8 +7,6 @@ threads take turns with requests whose transactions are still open.
 The listeners run for every statement of the process, so they only take notes. `unbound.py` evaluates the notes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

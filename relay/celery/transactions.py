@@ -1,7 +1,5 @@
 """Finds the transaction that a task joins, and writes the task at once if there is none."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ transaction counts that has written, or that the application has begun explicitl
 has only read stops counting when its caller commits another one, because later tasks are about the committed data.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from contextlib import suppress

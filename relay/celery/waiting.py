@@ -8,8 +8,6 @@ A task that follows a commit, with no change in between, is about the committed 
 task.delay(order.id)`. Such a task joins no later transaction, unless the application has begun one explicitly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import groupby
 from typing import Any

@@ -1,7 +1,5 @@
 """Chooses the size of the next claim, based on the size of recent messages and the duration of recent sends."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

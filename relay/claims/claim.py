@@ -1,7 +1,5 @@
 """A claim, and the rows that it holds."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A transaction gets its ids and timestamps before it commits, so a row with an ol
 therefore becomes the horizon only after the end of all transactions that were writing when the value was read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 

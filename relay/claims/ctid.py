@@ -1,7 +1,5 @@
 """Physical row addresses (`ctid`) and message ids as statement parameters, in PostgreSQL's binary format."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from itertools import repeat

@@ -1,7 +1,5 @@
 """The arguments of `relay.settle_delivered`, which deletes delivered messages and copies them to the history."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Any, Final

@@ -4,8 +4,6 @@ A worker normally parks the held messages that it has claimed. But a rate or a w
 message could then use up a whole claim, and the other messages would wait behind them.
 """
 
-from __future__ import annotations
-
 from relay.basics.statements import statement
 from relay.claims.ctid import Ctids
 from relay.claims.stuck_keys import park_on_hold

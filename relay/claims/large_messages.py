@@ -5,8 +5,6 @@ The claim exists during the read. So if the read crashes this process, the crash
 that can never be read runs out of attempts.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, LiteralString
 
 from relay.basics.statements import statement

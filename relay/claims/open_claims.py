@@ -14,8 +14,6 @@ crash the server does not use that id or a lower one again. Another server might
 that came from another server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

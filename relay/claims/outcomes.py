@@ -4,8 +4,6 @@ A sink may be a plug-in, and its failure reasons may quote a broker. So the reas
 database or the log.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

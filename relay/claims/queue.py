@@ -5,8 +5,6 @@ A claim does not modify its messages. So if an attempt does not count, the messa
 again when the claim ends.
 """
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ A claim can only be settled as a whole. So `regroup` moves the finished messages
 which is settled like any other. `remove` then takes those messages out of the worker's copies of the old claims.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from itertools import compress

@@ -4,8 +4,6 @@ A message from a plain insert lacks these options, so its row is deleted and ins
 `sinks/contract/declared.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

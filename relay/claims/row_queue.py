@@ -1,7 +1,5 @@
 """Claims individual rows, for unordered sinks. A claim lists the rows' ids, and does not modify the rows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 from uuid import UUID

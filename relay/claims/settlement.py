@@ -4,8 +4,6 @@ A batch that is released because of an outage usually gets no `last_error`, beca
 rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, assert_never

@@ -12,8 +12,6 @@ claim without keys counts as narrowed without its worker's help, so that a crash
 messages that it has claimed.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

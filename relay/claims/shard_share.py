@@ -4,8 +4,6 @@ A busy worker settles one claim and makes the next in the same transaction, so o
 Each worker therefore limits its own claims. The limit affects only throughput: the claims themselves keep the order.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from relay.basics.statements import statement

@@ -9,8 +9,6 @@ start from these two values. Rows that the snapshot could not see are found by t
 that `open_claims.py` describes.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from relay.basics.statements import statement

@@ -7,8 +7,6 @@ skipped, and usually takes at most 5 % of the time. It starts at the sink's wate
 transaction can hold back.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

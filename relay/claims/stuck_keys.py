@@ -5,8 +5,6 @@ transaction that parks messages writes the key's row afterwards. A transaction t
 first, and looks for the messages in a later statement.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from typing import Any

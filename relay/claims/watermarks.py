@@ -15,8 +15,6 @@ watermarks are reset with each new connection, and when the server's start time 
 move a connection to another server.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping

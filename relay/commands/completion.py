@@ -1,7 +1,5 @@
 """`relay completion`, and the completion of names from the configuration."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from typing import Final

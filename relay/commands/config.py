@@ -1,7 +1,5 @@
 """`relay config check`, `relay config show` and `relay config schema`."""
 
-from __future__ import annotations
-
 import json
 from importlib import resources
 from typing import Any

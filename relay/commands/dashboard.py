@@ -1,7 +1,5 @@
 """`relay dashboard`."""
 
-from __future__ import annotations
-
 import click
 
 from relay.commands import Globals

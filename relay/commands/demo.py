@@ -1,7 +1,5 @@
 """`relay demo`."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import nullcontext, redirect_stdout, suppress
 

@@ -1,7 +1,5 @@
 """`relay docs`: prints the manual that ships with the package."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The examples at the end of each command's `--help`. A test parses every one, and fails for a command without any."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _MESSAGE_ID: Final = "6f1d0c3e-8a52-4b7e-9c41-2d5e7a90b3f8"

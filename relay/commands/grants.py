@@ -1,7 +1,5 @@
 """`relay grants`."""
 
-from __future__ import annotations
-
 import click
 
 from relay.commands.output import print_text

@@ -1,7 +1,5 @@
 """Reads the lines of a stream in batches, with bounded memory, for `relay publish KIND -` and `relay enqueue`."""
 
-from __future__ import annotations
-
 import os
 import select
 import time

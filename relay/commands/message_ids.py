@@ -1,7 +1,5 @@
 """Arguments that name a message: by its row id, or by the message_id or jid that its copies in several sinks share."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Protocol

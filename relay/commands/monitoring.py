@@ -1,7 +1,5 @@
 """`relay monitoring`."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 from typing import Final
 

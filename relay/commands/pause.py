@@ -1,7 +1,5 @@
 """`relay pause` and `relay resume`."""
 
-from __future__ import annotations
-
 import click
 
 from relay.commands import Globals

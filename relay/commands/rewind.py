@@ -1,7 +1,5 @@
 """`relay rewind`."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """`relay run`."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from threading import Thread
 

@@ -1,7 +1,5 @@
 """Shows the elapsed time of a command's slow statements on a terminal, because the server reports no progress."""
 
-from __future__ import annotations
-
 from typing import Any, Self
 
 import psycopg

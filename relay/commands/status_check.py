@@ -1,7 +1,5 @@
 """Collects the problems that `relay status --check` reports."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

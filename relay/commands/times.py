@@ -1,7 +1,5 @@
 """Points in time as people write them: `2h`, `3 min ago`, `now`, `2026-12-01`, `2026-12-01 14:00 Europe/Berlin`."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, tzinfo

@@ -1,7 +1,5 @@
 """`relay verify`."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import click

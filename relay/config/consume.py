@@ -1,7 +1,5 @@
 """Reads and checks `consume`, the setting with which a local sink reads jobs from another sink's broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache

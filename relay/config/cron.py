@@ -4,8 +4,6 @@ The module uses cronsim, which follows Debian's cron for daylight saving time. c
 the night when an hour repeats. The text of each `ValueError` describes the expected value.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -6,8 +6,6 @@ of Amazon EventBridge, Quartz's "CronTrigger Tutorial", Spring's `CronExpression
 systemd.time(7).
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import Final

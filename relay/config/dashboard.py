@@ -1,7 +1,5 @@
 """The `[dashboard]` section. Commands that do not serve or check it need none of its secrets."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Literal
 

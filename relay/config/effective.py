@@ -1,7 +1,5 @@
 """The settings in effect, for `relay config show`: each key, its masked value and its origin."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple

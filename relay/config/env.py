@@ -1,7 +1,5 @@
 """Configuration keys from the environment: `RELAY_DATABASE_URL`, `RELAY_SINKS__ORDERS__WORKERS`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from difflib import ndiff

@@ -1,7 +1,5 @@
 """The `[http]` section: the address at which a relay serves its health checks and metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated
 

@@ -4,8 +4,6 @@ Inside a URL or a `key=value` connection string, the inserted text is escaped fo
 contain any character.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping

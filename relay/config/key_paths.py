@@ -1,7 +1,5 @@
 """Paths into the configuration's nested tables: `("sinks", "orders", "workers")` is `sinks.orders.workers`."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable

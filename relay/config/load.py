@@ -7,8 +7,6 @@ validates no sink, and is for commands that need no broker.
 only the file defines, and does not track where a value came from.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress

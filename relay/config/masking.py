@@ -1,7 +1,5 @@
 """Masks secrets in text and settings before they are displayed or logged. Ambiguous values are masked too."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, Final

@@ -4,8 +4,6 @@ A sink is ordered by default wherever its consumers can see the order. `relay ap
 relays, although it may lack the brokers' secrets. So this module reads only raw settings, and constructs no sink.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Translates the PostgreSQL URL of an application's framework into one for libpq, so that both can share it."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Completes queues: local sinks without `jobs` or `handlers`, which inherit settings from the other local sinks."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The keys that throttle a sink, `rate` and `window`, and the check that its sink type supports the window."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Passwords for IAM database authentication of Amazon RDS and Aurora, signed by botocore (extra `aws-iam`)."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -1,7 +1,5 @@
 """Loads built-in and plug-in classes from the entry-point groups `outbox_relay.sinks` and `outbox_relay.libraries`."""
 
-from __future__ import annotations
-
 import sys
 from functools import lru_cache
 from importlib.metadata import EntryPoint, entry_points

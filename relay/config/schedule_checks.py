@@ -1,7 +1,5 @@
 """Finds schedules that are valid, but will not run as intended. Job modules are read as source, and never imported."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The section `[schedules.NAME]`: a cron expression, and the message to write at each of its ticks."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from datetime import UTC, date, datetime, time

@@ -3,8 +3,6 @@
 Durations are stored as float seconds and sizes as int bytes, however they were written.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable, Sequence

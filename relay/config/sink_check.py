@@ -3,8 +3,6 @@
 A constructor stops at the first error. So each invalid option is removed, and the rest is tried again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The raw configuration: a TOML file, overrides from the environment, and the `${…}` references in its strings."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress

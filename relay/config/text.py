@@ -1,7 +1,5 @@
 """Reads text and TOML as editors and shells save them, within limits on size and depth."""
 
-from __future__ import annotations
-
 import codecs
 import io
 import re

@@ -1,7 +1,5 @@
 """The value types of settings. A validator's `ValueError` describes the expected value."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches

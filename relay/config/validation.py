@@ -1,7 +1,5 @@
 """Validates parts of the configuration with pydantic, and turns its errors into readable problem lines."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,5 @@
 """Converts the text of a variable or a secret file to the type of the setting that it is given for."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping

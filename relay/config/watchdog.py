@@ -1,7 +1,5 @@
 """The `[watchdog]` section. Relays that do not run the watchdog do not read it, and need none of its secrets."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 from pydantic import Field

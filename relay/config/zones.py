@@ -1,7 +1,5 @@
 """The names of time zones as people write them, and the rules of each zone."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from importlib.resources import files

@@ -1,7 +1,5 @@
 """Authentication, CSRF protection and security headers."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -1,8 +1,6 @@
 """The dashboard's URL routes, and the sign-in, CSRF and role checks that precede a view. A view is a function from a
 `Visit` to a response; all but login run in a thread pool."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

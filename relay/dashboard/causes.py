@@ -1,7 +1,5 @@
 """Why messages wait. Every page that shows a waiting or dead message takes its explanation from here."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

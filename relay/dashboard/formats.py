@@ -1,7 +1,5 @@
 """The Jinja environment, and its filters for numbers, times and untrusted text."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The gates of a cut-over, as far as the dashboard's database roles can check them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from typing import NamedTuple

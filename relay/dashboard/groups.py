@@ -4,8 +4,6 @@ The group sizes are exact if all matching messages can be read quickly. Otherwis
 the rest are estimated from a sample.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The queue and the arguments of the jobs in a list of messages, masked as on a message's own page."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ A statement reads one window: the next `WINDOW` entries of one index, after a po
 the same with five million rows as with five thousand.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The text is scanned as tokens instead of being parsed and serialized again. Unma
 bytes, duplicate names are all masked, and deeply nested or truncated text needs no special handling.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -1,8 +1,6 @@
 """Turns stats into SVG paths and labels for plots. The SVG of the lines stretches; the labels do not, so they are
 readable at any width."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The dashboard's connection pools, and panels: the parts of a page, each of which survives a failed read."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ is delivered meanwhile is still found. A requeue goes against that order, and an
 page. So pending and dead messages are read twice.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

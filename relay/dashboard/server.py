@@ -1,7 +1,5 @@
 """The dashboard on a port: in the main thread, or in a thread beside a relay."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The sessions that users have ended. A cookie is only signed, so a copy of it would otherwise stay valid."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 import time

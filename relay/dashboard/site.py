@@ -1,7 +1,5 @@
 """The state that all requests share (`Site`), and the context of one request (`Visit`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import partial

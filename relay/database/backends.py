@@ -11,8 +11,6 @@ connection first checks on the backends that the process has left behind:
 Only the server knows whether a backend is there: after a failover, a connection to a frozen primary may never end.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -1,7 +1,5 @@
 """Bisection: finds the rows of a batch that the database refuses, when its error does not name them."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

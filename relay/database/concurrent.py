@@ -4,8 +4,6 @@ Nothing records how far a run got. The catalog shows which steps are done, so th
 This module imports no third-party library, because an application's own migrations use it too.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -7,8 +7,6 @@ and as `ActionRequired` if an operator has to act. `backends.py` decides when a 
 It never repeats a statement: only the caller knows whether that is safe.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Generator, Iterator

@@ -4,8 +4,6 @@ PostgreSQL accepts more than its clients can read: numbers of 131,072 digits, JS
 deep, and in some encodings any bytes as text. Such a value must fail only its own message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Final

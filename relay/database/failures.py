@@ -1,7 +1,5 @@
 """Translates psycopg's errors: transient ones to `DatabaseUnavailable`, the others to `ActionRequired`."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, Literal
 

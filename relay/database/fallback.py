@@ -1,7 +1,5 @@
 """A fallback connection for statements that must not wait for a pooler."""
 
-from __future__ import annotations
-
 from typing import Any, LiteralString
 
 from relay.database.connection import Database

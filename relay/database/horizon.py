@@ -4,8 +4,6 @@ Any role can see the holders and their age in transaction ids. The state and the
 need `pg_read_all_stats`, which is part of `pg_monitor`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, Literal, NamedTuple
 

@@ -4,8 +4,6 @@ A session that waits for a strong lock blocks all sessions behind it. So such a 
 back, and tries again seconds later. Writers lose at most a tenth of their time.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -10,8 +10,6 @@ whole table (`ConcurrentStep`): `relay/database/concurrent.py` runs them afterwa
 This module imports no third-party library, because applications that only write messages use it too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

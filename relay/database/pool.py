@@ -14,8 +14,6 @@ the pool keeps only one connection, and the listener gives up its own.
 bypasses `backends.py`.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

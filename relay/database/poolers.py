@@ -3,8 +3,6 @@
 This module imports no third-party library, because an application's own migrations use it too.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from relay.basics.statements import statement

@@ -1,7 +1,5 @@
 """Scans: statements whose answer needs a whole backlog. They read each page of a table at most once."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -8,8 +8,6 @@ a new column or function without its privileges.
 5. For the schema's owner it always renews what others may have changed: grants, replica identities, invalid indexes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

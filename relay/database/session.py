@@ -4,8 +4,6 @@ In a database that is not UTF-8, a broker's error text may have characters that 
 an outcome could never be settled. So these characters become question marks.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A claim that a worker is working on, and the results of its sends."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack

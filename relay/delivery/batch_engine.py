@@ -1,7 +1,5 @@
 """The engine for sinks that send whole batches."""
 
-from __future__ import annotations
-
 from relay.delivery.active import ActiveClaim
 from relay.delivery.engine import Engine
 

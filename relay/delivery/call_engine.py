@@ -1,7 +1,5 @@
 """The engine for sinks whose messages finish one by one. It feeds the outbox's messages to a `Scheduler`."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

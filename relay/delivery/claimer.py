@@ -1,7 +1,5 @@
 """Makes the claims of one worker, decides their size, and has their leases renewed."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress

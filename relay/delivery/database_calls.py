@@ -1,7 +1,5 @@
 """Logging, backoff and retries around a worker's calls to the database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Usually a job can be settled as soon as it has ended. The jobs of a probe, of a 
 group, and are settled only when the whole group has ended.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 reacts to a broker or a destination that fails.
 """
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping

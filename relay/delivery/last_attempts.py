@@ -2,8 +2,6 @@
 not wait in a claim, or it could die without having started.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from itertools import pairwise
 

@@ -5,8 +5,6 @@ another relay may have the messages. A job takes time to stop, so its lease is l
 stops sending. It may still try to settle the claim, and only the database decides whether that settle is allowed.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

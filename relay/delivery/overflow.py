@@ -7,8 +7,6 @@ Messages are parked and unparked under a *name*, which is usually that of their 
 priority and a group gets a name of its own, so that priorities and groups still take turns at the unparking.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress

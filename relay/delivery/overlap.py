@@ -4,8 +4,6 @@ Both are ordinary workers with their own claims, so order and fences work as wit
 claims only while the first sends large batches, and a crash repeats at most `batch_messages` messages in total.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any, Final

@@ -5,8 +5,6 @@ which is a claim of the newest or of random messages. If the broker refuses only
 they stay in the outbox, and usual claims skip them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from uuid import UUID

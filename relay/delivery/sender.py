@@ -1,7 +1,5 @@
 """Wraps a worker's sink: opens it, sends batches, resolves sends that are in doubt, and updates the circuit."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

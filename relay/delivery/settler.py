@@ -1,7 +1,5 @@
 """Writes the result of a send to the database, to the metrics and to the log."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

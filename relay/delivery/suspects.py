@@ -6,8 +6,6 @@ long jobs, because waiting for those jobs would stop the sink. A long job loses 
 because it is then a suspect itself.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The engine for sinks that send whole batches, but have to upload large payloads first."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads what each broker holds, and compares it with what the demo wrote."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

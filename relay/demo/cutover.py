@@ -3,8 +3,6 @@
 The demo first sets the rollout percentage by hand and rolls back. A ramp then changes the percentage automatically.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections import Counter

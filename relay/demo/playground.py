@@ -1,7 +1,5 @@
 """`relay demo --keep-running`: a relay with its dashboard and light traffic, for a newcomer to try commands on."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Starts the demo's child processes and threads, and always ends them. The relays run the real `relay run`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

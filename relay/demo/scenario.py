@@ -7,8 +7,6 @@
 5. Run a cut-over, its rollback and a ramp: `cutover.py`.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -6,8 +6,6 @@ readable to everybody. Instead, under root, the programs are copied to a tempora
 PostgreSQL listens only on a Unix socket.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

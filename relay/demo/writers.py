@@ -1,7 +1,5 @@
 """The demo's application: several connections that write messages, each transaction as a whole or not at all."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """The app's configuration, which connects its checks and signal receivers."""
 
-from __future__ import annotations
-
 import os
 import sys
 

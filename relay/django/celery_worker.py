@@ -6,8 +6,6 @@ from any module. So a worker hands each Django task to the one Celery task below
 One kind for all Django tasks would need no such hook, but routes, holds and the dashboard could not tell tasks apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

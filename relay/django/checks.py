@@ -1,7 +1,5 @@
 """System checks for problems that keep messages from being sent. They only warn, since errors stop `migrate`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ If the relay is installed in a separate environment, its command runs as a subpr
 work.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from contextlib import closing

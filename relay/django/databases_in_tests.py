@@ -1,7 +1,5 @@
 """Prepares Django's test databases: they get the schema, the sinks and the routes, and a flush empties their outbox."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

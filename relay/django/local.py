@@ -1,7 +1,5 @@
 """The handler by which a local sink runs Django's tasks: `"relay.django.local:run_task"`."""
 
-from __future__ import annotations
-
 from traceback import walk_tb
 
 import django

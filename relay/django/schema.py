@@ -1,7 +1,5 @@
 """Creates and upgrades the schema on one of Django's connections. Like `relay migrate`, it does not stall writers."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Sequence

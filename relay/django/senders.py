@@ -1,7 +1,5 @@
 """The tasks that a project sends through the outbox, with Celery or with Django's tasks framework."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from importlib import import_module

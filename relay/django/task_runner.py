@@ -3,8 +3,6 @@
 The framework is `django.tasks` or its backport. On Django 6 a project may use either, so each task's class decides.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -3,8 +3,6 @@
 It is also a plug-in for pytest-django, with the fixture `outbox`: `pytest_plugins = ["relay.django.testing"]`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property

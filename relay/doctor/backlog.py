@@ -1,7 +1,5 @@
 """Estimates a sink's backlog from a sample, so that the cost does not grow with the backlog."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs the sinks' broker checks in parallel, so that all unreachable brokers together cost one timeout."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator

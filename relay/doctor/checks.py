@@ -4,8 +4,6 @@ Most checks are one SQL statement without parameters, named after its finding co
 description and the command that fixes it. An optional third column overrides the code, and a fourth names the sink.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Compares this host's configuration with the database and with the registrations of running relays."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress

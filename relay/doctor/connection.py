@@ -1,7 +1,5 @@
 """Checks of the database connection: poolers, notifications and clock skew."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Loads the finding kinds that are not specific to a broker from `kinds.toml`."""
 
-from __future__ import annotations
-
 import tomllib
 from importlib import resources
 from typing import Final

@@ -4,8 +4,6 @@ A weak default is advice, not a problem. Otherwise every new installation would 
 the exit code. A check that times out is a problem, because the incident at hand may be the cause of the timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import ExitStack, closing, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The checks of the brokers that local sinks consume: their retention, and the members of their groups."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from relay.basics.statements import statement

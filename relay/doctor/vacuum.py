@@ -1,7 +1,5 @@
 """Reports the sessions, slots, standbys and prepared transactions that have blocked vacuum for too long."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The warning for a replay into a compacted topic, where the last record of a key is its value."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import asdict
 from typing import Final

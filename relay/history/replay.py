@@ -6,8 +6,6 @@ killed therefore continues without a gap or a duplicate. Payloads never leave th
 All functions raise the errors of `Database.query`.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence

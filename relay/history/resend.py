@@ -1,7 +1,5 @@
 """Finds the moved jobs that consumers have not finished, and sends the lost ones again from the sink's history."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import closing

@@ -10,8 +10,6 @@ If the new sink had routes from the start, its new messages would have to wait u
 All functions raise the errors of `Database.query`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, replace

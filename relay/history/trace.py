@@ -1,7 +1,5 @@
 """Traces a message: its state in each sink from the database, and its consumers' progress from the broker."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import closing

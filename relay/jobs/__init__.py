@@ -1,7 +1,5 @@
 """Jobs as Python functions, for a local sink. This module needs only the standard library."""
 
-from __future__ import annotations
-
 import json
 import sys
 import warnings

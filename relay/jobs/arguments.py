@@ -4,8 +4,6 @@ Unless the job has `typed=True`, a value that its annotation cannot convert is s
 application's `set_json_default` can serialize it, and the worker can pass that JSON to the function.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Validates the options of the decorator `job` and of `using`. An invalid value raises `UsageError`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta

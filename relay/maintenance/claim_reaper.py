@@ -1,7 +1,5 @@
 """Reaping: ends claims whose lease has run out, so that another worker can claim their messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Records a sink's current position in its broker, and checks whether the consumers have acknowledged that far."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, closing
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Probes of unavailable destinations, and warnings about the messages that wait for them."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple

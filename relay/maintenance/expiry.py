@@ -1,7 +1,5 @@
 """Expiry: moves messages whose `expires_at` has passed to `relay.dead`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from itertools import accumulate

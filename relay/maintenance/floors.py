@@ -5,8 +5,6 @@ horizon. Floors are only an optimization: if somebody writes a row below a floor
 row.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time

@@ -1,7 +1,5 @@
 """Retention of the history of delivered messages."""
 
-from __future__ import annotations
-
 from relay.basics.statements import statement
 from relay.errors import ActionRequired
 from relay.maintenance.job import MaintenanceJob, Result

@@ -1,7 +1,5 @@
 """The end of holds: unparks the messages of a hold that has run out or was deleted."""
 
-from __future__ import annotations
-
 import random
 
 from relay.basics.statements import statement

@@ -1,7 +1,5 @@
 """The base class of periodic jobs."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import ClassVar, NamedTuple
 

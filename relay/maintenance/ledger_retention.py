@@ -1,7 +1,5 @@
 """Retention of the ledger, which records the deliveries of a cut-over for `relay verify`."""
 
-from __future__ import annotations
-
 from relay.basics.statements import statement
 from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log

@@ -1,7 +1,5 @@
 """Finds out whether anything has to be promoted or unparked, and how long maintenance may sleep."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Mapping

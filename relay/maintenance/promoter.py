@@ -1,7 +1,5 @@
 """Promotion: makes scheduled messages, and those that wait for a retry, ready once their `run_at` has come."""
 
-from __future__ import annotations
-
 import math
 
 from relay.basics.statements import statement

@@ -7,8 +7,6 @@ Only published tables get the identity, because at `wal_level = logical` it make
 the WAL. An event trigger could set it at the moment of publication, but needs a superuser.
 """
 
-from __future__ import annotations
-
 from relay.database.connection import Database
 from relay.database.locks import holders
 from relay.database.schema import identity_attempts

@@ -4,8 +4,6 @@ When `relay apply` adds a route, it routes the waiting messages that match. It c
 still open, so that message is still unrouted after its commit.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any, NamedTuple

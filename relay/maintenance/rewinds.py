@@ -11,8 +11,6 @@ Comparing WAL positions and timelines would need functions that managed servers 
 remembered position within seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime

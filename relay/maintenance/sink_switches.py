@@ -7,8 +7,6 @@ If the old sink has consumers, a bucket also waits for those consumers. A job th
 gets an id from before the switch (`relay.reserve_ids`), so the job precedes all messages of the new routes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 

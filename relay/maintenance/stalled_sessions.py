@@ -6,8 +6,6 @@ its locks, and no time-out of PostgreSQL applies. The claim is not committed eit
 Reading the batch after the commit would avoid that, but would cost each claim a further transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from psycopg.types.json import Jsonb

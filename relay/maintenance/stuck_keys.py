@@ -1,7 +1,5 @@
 """Retries of stuck keys in ordered sinks."""
 
-from __future__ import annotations
-
 from relay.claims.stuck_keys import unpark_due_keys
 from relay.database.connection import Database
 from relay.maintenance.job import MaintenanceJob, Result

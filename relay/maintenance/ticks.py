@@ -4,8 +4,6 @@ Relays take the schedules from `relay.schedules`, never from their files, and an
 statement that writes a tick also advances the schedule's row, so there is no leader, and a crash repeats nothing.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from itertools import takewhile
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Follow-up of messages that were withdrawn (cancelled, delayed, replaced or expired) from a stuck key."""
 
-from __future__ import annotations
-
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.maintenance.job import MaintenanceJob, Result

@@ -6,8 +6,6 @@ a fleet has about as many listeners as its load needs. A lost call only adds lat
 message that is left waiting.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The objects that all threads of one relay share."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

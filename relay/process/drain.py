@@ -1,7 +1,5 @@
 """`relay run --drain`: finds out when nothing is left to deliver."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from relay.basics.statements import statement

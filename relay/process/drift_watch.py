@@ -1,7 +1,5 @@
 """Compares this relay's configuration with the database, and reports differences in the log and the registration."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from relay.admin.drift import find_drift

@@ -4,8 +4,6 @@ The relay cannot reap them itself, because waiting for any child would steal the
 the process forks. The child runs the relay, and PID 1 only reaps orphans and forwards signals.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The checks behind `/livez` and `/readyz`. Both read only the memory of the process, so neither can block."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple

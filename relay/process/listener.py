@@ -2,8 +2,6 @@
 would deliver every message.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Callable, Collection

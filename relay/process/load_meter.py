@@ -1,7 +1,5 @@
 """Measures this relay's recent load for each sink, for the registration, without querying the database."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The maintenance thread: runs each periodic job at its own interval. A failing job does not stop the others."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The kernel kills such a relay without any log message, and the next relay then r
 docs/operations/deploy.md has the sizing rule, and benchmarks/sizing.py measures the two constants below.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath

@@ -4,8 +4,6 @@ The supervisor signals only the shell, which does not forward signals. So each d
 jobs.
 """
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Final

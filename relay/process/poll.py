@@ -3,8 +3,6 @@
 The poll is only an optimization for idle relays. If it fails or is slow, each job and each worker runs its own query.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Collection, Mapping

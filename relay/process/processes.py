@@ -5,8 +5,6 @@ that memory. It forks before it builds any sink, because a child must not inheri
 reason, the parent cannot replace a child later, so all processes stop when one of them ends.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import math

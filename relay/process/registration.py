@@ -4,8 +4,6 @@ Relays that have different broker URLs for one sink do not serve it at the same 
 between two brokers at random, and no fence can prevent duplicates across two brokers.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Mapping
 from importlib.metadata import version

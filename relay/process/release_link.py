@@ -2,8 +2,6 @@
 a new release.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from itertools import islice

@@ -9,8 +9,6 @@ jobs are interrupted, and may clean up. Then, or at a second signal, claims that
 an unknown outcome, and the process exits. `stop_plan.py` has the times.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import os

@@ -1,7 +1,5 @@
 """Tells the movers of adopted tables how each sink is doing in this relay."""
 
-from __future__ import annotations
-
 import time
 
 from relay.adopt.polling.backpressure import CONFIRMATION_S, SinkHealth

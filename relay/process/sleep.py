@@ -5,8 +5,6 @@ worker polls, at increasing intervals. Once the interval has reached its maximum
 for all sinks together.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import threading

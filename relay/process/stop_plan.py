@@ -1,7 +1,5 @@
 """Plans the deadlines of a shutdown, so that all steps fit between a process supervisor's SIGTERM and its SIGKILL."""
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

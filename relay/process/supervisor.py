@@ -8,8 +8,6 @@ The configuration is reloaded on SIGHUP, and when the service's sinks have chang
 have changed restarts in the same way, but the configuration file is not read for that.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -5,8 +5,6 @@ able to read a table that another relay does read. A table that nobody reads, su
 migration creates, stops no update, unless this relay would have nothing else to do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from relay.adopt.adoptions import Adoptions

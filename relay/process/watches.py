@@ -5,8 +5,6 @@ the youngest relay that can serve the sink, because that relay survives a rollin
 a relay without a free slot calls for their help.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

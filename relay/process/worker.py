@@ -1,7 +1,5 @@
 """A worker, which is one thread of a sink, and the choice of its queue and its engine."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The threads of one sink: its workers, their fetchers, and the threads that measure its broker."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A waiting relay must count as ready, or a rolling update would never finish. Wit
 jobs cannot be imported would count as ready too, and would replace every working relay.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing
 from typing import Final

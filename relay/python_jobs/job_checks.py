@@ -4,8 +4,6 @@
 keeps a relay from starting, because a mistake in one job must not stop the delivery of all other messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import combinations, permutations
 from typing import Final

@@ -1,7 +1,5 @@
 """The paths on which a configuration's messages reach its local sinks: by a route, or through a consumed broker."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ The measurement has its own thread and connections, so it continues while every 
 relay measures only if no older relay does, so the broker's load does not grow with the number of relays.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import closing

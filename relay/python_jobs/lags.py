@@ -1,7 +1,5 @@
 """Reads the consumer lag of each consuming sink from its broker, or else from the relays' reports."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

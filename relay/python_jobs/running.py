@@ -3,8 +3,6 @@
 No statement runs until a job has run for `LONG_JOB_S`. From then on, one statement per second reports all long jobs.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from itertools import count

@@ -5,8 +5,6 @@ later jobs of its key. A group member is foreign if it has not registered in thi
 would not do: a copy inherits a stored id, and a failover or an upgrade changes a derived one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import closing, suppress
 

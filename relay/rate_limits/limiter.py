@@ -5,8 +5,6 @@ statement. If they no longer fit, the worker releases its claim. So a crashed re
 messages in flight to the broker are in `relay.claims`, where the window's next poll counts them.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

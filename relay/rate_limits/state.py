@@ -1,7 +1,5 @@
 """Reads and interprets the rate and window state that all relays share: one row of `relay.paces` for each sink."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ If the broker cannot be measured for `open_after`, the window stops limiting. A 
 than stopping all deliveries because of a missing permission.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress

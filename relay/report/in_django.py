@@ -1,7 +1,5 @@
 """The outcome of a send in a Django project."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar

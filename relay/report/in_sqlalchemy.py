@@ -4,8 +4,6 @@ The application may not use the outbox yet, and its tests may never really commi
 of all engines and sessions.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Appends lines to the send report. The lines never contain a task's arguments."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Observes the sends of every Celery application in this process, whatever its class and its settings are."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import wraps
 from importlib.util import find_spec

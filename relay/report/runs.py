@@ -1,7 +1,5 @@
 """Starts the recording, and ends a run of pytest or of Django's test runner with the summary."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

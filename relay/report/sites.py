@@ -1,7 +1,5 @@
 """Finds the application's line behind a send. The application may itself be installed among its libraries."""
 
-from __future__ import annotations
-
 import linecache
 import os
 import sys

@@ -1,7 +1,5 @@
 """Reads a report's lines, and groups them by call site."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator

@@ -5,8 +5,6 @@ of the database or a broker never looks like a stuck thread, however long it las
 overruns its own limit, as in a deadlock, an endless loop, or a library that ignores its timeout.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -2,8 +2,6 @@
 application may replace.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import structlog

@@ -4,8 +4,6 @@
 call through tenacity. For the retries of a message, see `retry` and `stick_keys` in `sql/claims/settle.sql`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The shutdown signal, which interrupts every wait in the process. It has two stages: graceful stop, and abort."""
 
-from __future__ import annotations
-
 import math
 import threading
 import weakref

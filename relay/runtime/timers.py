@@ -1,7 +1,5 @@
 """Timers for work that a loop does only now and then."""
 
-from __future__ import annotations
-
 import math
 import time
 

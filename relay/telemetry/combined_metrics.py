@@ -1,7 +1,5 @@
 """The metrics of all processes of `relay run --processes N`, as one set of series."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """The HTTP server of a relay's health checks and metrics: `/livez` (also `/healthz`), `/readyz` and `/metrics`."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

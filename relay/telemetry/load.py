@@ -1,7 +1,5 @@
 """The measurements of where a sink's workers spend their time."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, defaultdict
 

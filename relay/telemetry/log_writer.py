@@ -4,8 +4,6 @@ A caller waits until its line is written, so no line is lost in a crash. If that
 stalled. Lines are then kept in memory up to a limit, and nobody waits for them.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import threading

@@ -1,7 +1,5 @@
 """The log format, JSON or console, and the log events of a settled batch. Logs hold ids and counts, never payloads."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """The Prometheus metrics of one relay process."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Collection, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Collects the observations that this process's fetchers make about their brokers' backlogs."""
 
-from __future__ import annotations
-
 import threading
 
 from prometheus_client import Counter

@@ -1,7 +1,5 @@
 """The backlogs in the brokers that local sinks consume, as the relays have reported them to the database."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Source tables: the tables of the application that feed the relay, by a trigger or by an adoption."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterable, Iterator, Sequence

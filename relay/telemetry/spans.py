@@ -3,8 +3,6 @@
 A batch holds messages of many traces, so its span has no parent, and links to those traces instead.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager

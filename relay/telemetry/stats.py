@@ -4,8 +4,6 @@ no rows, and works on a standby. Field names are stored as JSON, which other rel
 Times are seconds since 1970 by the database's clock. Texts are chosen by writers and brokers: escape them.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ a sample estimates the rest. A part that fails is left out and named in `Snapsho
 has stats.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Delivery counters and latency histograms that can be summed over batches and over relays."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from itertools import accumulate, chain, pairwise

@@ -1,7 +1,5 @@
 """Exports a stats snapshot as Prometheus gauges. Only the relay that took it has these series, until it is stale."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """OpenTelemetry traces: off, unless the standard variables enable them. The library is imported only then."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from relay.basics.installation import install_command

@@ -1,7 +1,5 @@
 """The hooks through which a worker reports its batches to a trace. `trace_setup.py` decides whether they export."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 

@@ -4,8 +4,6 @@ Both a test and a job can be plain or async. `LocalSinks` is written once, as as
 application (a `Step`) to a `Host`. A plain test uses the host `in_this_thread`, and an async test `beside_this_loop`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Builds the watchdog from a configuration, and runs its loop: alone, or in a thread of a relay."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Measures how long sessions have held vacuum back, and finds those that exceed the limit of their rule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import NamedTuple
 

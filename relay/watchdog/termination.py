@@ -5,8 +5,6 @@ advisory lock would not be safe, because any role can take one. If the transacti
 signal, its session can still be ended. Revisit this when `pg_terminate_backend` can name a transaction.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 from uuid import UUID, uuid5
 

@@ -1,7 +1,5 @@
 """One check of every server: find the sessions that are over their limit, spare the protected ones, end the others."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping

@@ -3,8 +3,6 @@
 An asynchronous write that is never awaited is an error: nothing was written, but the caller believes that it was.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
 from functools import cache
 from itertools import groupby

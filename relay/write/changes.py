@@ -1,7 +1,5 @@
 """Cancel or reschedule an undelivered message in the caller's transaction."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Any
 

@@ -3,8 +3,6 @@
 Every function raises `InvalidMessage` for an invalid value. `path` is the field's name in that error: `events[3].key`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

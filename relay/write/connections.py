@@ -5,8 +5,6 @@ application does not use. Each library has one driver function. It refuses a con
 calls in order, and returns the rows of each. The driver of an asynchronous connection is a coroutine function.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Coroutine, Sequence

@@ -1,7 +1,5 @@
 """Idempotent consumers: record a message's id in the transaction that applies the message."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

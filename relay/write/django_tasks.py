@@ -4,8 +4,6 @@ Its kind is the task's import path. Its payload is an object with `args`, `kwarg
 `id`, `backend`, `queue_name`, `priority`, `run_after` and `enqueued_at`. `relay/django/task_runner.py` runs it.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 MARKER: Final = "django_task"

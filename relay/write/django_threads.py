@@ -1,7 +1,5 @@
 """Finds the thread in which Django runs the queries of asynchronous code. That thread has the transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

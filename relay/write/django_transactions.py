@@ -4,8 +4,6 @@ Writing the task to that database instead could strand it, because every databas
 Writing it after that database's commit would lose it in a crash.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 

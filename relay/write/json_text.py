@@ -4,8 +4,6 @@ JSON allows values that these cannot handle: a NUL (PostgreSQL's jsonb refuses i
 encode it), and 1e400 (infinite in most languages). Python's encoder also writes NaN, which is not JSON.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

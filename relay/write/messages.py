@@ -1,7 +1,5 @@
 """`Event` and `Job`, and their conversion to validated rows and columns. No SQL runs here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Create the schema "relay" from an application's own migrations or test set-up."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

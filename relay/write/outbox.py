@@ -6,8 +6,6 @@ return a coroutine. `publish` also returns a coroutine for such a connection. Bu
 only `apublish` lets a type checker find a forgotten `await`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Any, Protocol, TypedDict, Unpack, overload

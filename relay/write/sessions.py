@@ -6,8 +6,6 @@ This module imports SQLAlchemy only when the application passes a session, so it
 attributes at import time. Instead, the first write raises `UnsupportedLibrary` if such an attribute is missing.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Ask for the state of a job by its id, as far as the outbox and the history know it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

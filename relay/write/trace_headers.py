@@ -1,7 +1,5 @@
 """The headers by which an OpenTelemetry trace continues from an enqueue into its job."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from typing import Any

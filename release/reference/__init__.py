@@ -4,8 +4,6 @@ Each generator is a module of this package. Its function `files` returns the tex
 from the repository's root.
 """
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The source code's docstrings. Python keeps none for attributes, so griffe reads them from the files."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Any, Final

@@ -4,8 +4,6 @@ Pydantic's own JSON Schema describes a value after it is parsed: a duration is a
 what people write.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The configuration reference: `configuration.md` beside this module, and then a table for each settings model."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The pages of the doctor's findings, from each `BuiltInKind`."""
 
-from __future__ import annotations
-
 import importlib
 from collections import defaultdict
 from pathlib import PurePosixPath

@@ -3,8 +3,6 @@
 It requires no key, because an environment variable can set any of them.
 """
 
-from __future__ import annotations
-
 import json
 
 from release.reference._docstrings import PAGE, definition

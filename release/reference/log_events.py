@@ -1,7 +1,5 @@
 """The page of log events: their meanings from the table of codes, and their levels from the calls that log them."""
 
-from __future__ import annotations
-
 import ast
 import tomllib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The page of metrics, from their definitions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -3,8 +3,6 @@
 It is read from the source text and not by `inspect`, whose way of printing a type depends on the Python version.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Parses durations. The `@job` decorator needs this module, so it imports only the standard library."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from decimal import Decimal

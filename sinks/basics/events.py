@@ -1,7 +1,5 @@
 """Log events of sinks."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any, ClassVar, Final
 

@@ -3,8 +3,6 @@
 SQL has the same rule in `relay.like_of`.
 """
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 
 

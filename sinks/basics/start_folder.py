@@ -1,7 +1,5 @@
 """Remembers the relay's initial working directory, so that relative paths still work after a job calls `os.chdir`."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """The optional parts of the contract for sinks whose messages end one by one. `sinks.runtime.scheduling` calls them."""
 
-from __future__ import annotations
-
 import math
 import sys
 from abc import ABC, abstractmethod

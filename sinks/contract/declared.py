@@ -4,8 +4,6 @@ A job's own `enqueue` writes these options, but a plain insert or a schedule doe
 without them therefore rewrites the message instead of running it. The header `MARK` prevents a second rewrite.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The interface of a sink that can tell from its options whether it can deliver a message, such as a schedule's."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Import the classes from `sinks.base`.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 A sink returns an outcome. `sinks.local` has exceptions of the same names, which an application's handler raises.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

@@ -3,8 +3,6 @@
 `relay/python_jobs/consuming/` runs the messages. A `Source` only fetches, keeps and acknowledges them.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

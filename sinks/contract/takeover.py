@@ -1,7 +1,5 @@
 """Optional parts of the contract for a sink whose broker already has records, from another producer or from us."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The client uses aiohttp, because only cancellation can limit the duration of a w
 timeouts do not stop a server that sends its response slowly.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

@@ -1,7 +1,5 @@
 """The checks of `relay doctor` for HTTP endpoints. They only connect, because a request might have side effects."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator, Mapping

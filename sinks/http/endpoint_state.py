@@ -1,7 +1,5 @@
 """The endpoint state that a process's workers share. It survives when a changed secret replaces the sink object."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -5,8 +5,6 @@ in Standard Webhooks 1.0.0; `aiohttp/client_exceptions.py`. A reason never quote
 hold the payload or the URL.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -6,8 +6,6 @@ accept a request before they read it, and aiohttp then stops sending the body. I
 would be repeated for ever, and in the second it would be lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """The HTTP sink's configuration keys."""
 
-from __future__ import annotations
-
 import base64
 import os
 import re

@@ -5,8 +5,6 @@ get a prefix. Sources: `spec/standard-webhooks.md` of Standard Webhooks 1.0.0, a
 of CloudEvents.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re

@@ -4,8 +4,6 @@ Delivery is at least once: every copy has the same `Idempotency-Key`. `request.p
 them, and `errors.py` classifies the responses.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator, Mapping

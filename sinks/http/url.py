@@ -1,7 +1,5 @@
 """An endpoint's URL: a fixed origin, and a template for the path and query that escapes a message's values."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote, unquote

@@ -1,7 +1,5 @@
 """Read-only checks of a sink's permissions in a cluster, for `relay doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

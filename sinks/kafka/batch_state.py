@@ -12,8 +12,6 @@ of a wave can overtake an earlier message of its key, because:
 A transaction is atomic, so with transactions one wave holds all messages.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple, cast

@@ -9,8 +9,6 @@ partitions are added. Consumer group offsets would need no look-up. Revisit them
 it adds offsets to a transaction (see `session.py`).
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping

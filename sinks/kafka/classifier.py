@@ -1,7 +1,5 @@
 """Turns delivery reports into outcomes, with and without transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from typing import Any, Final

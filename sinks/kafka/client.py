@@ -4,8 +4,6 @@ Every record gets a report. With reports of failures only, a missing report woul
 delivered.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -25,8 +25,6 @@ version 8, which leaves their content to their maker (RFC 9562):
 | 16 | a counter: no two tokens of a sender are equal |
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ All codes are in librdkafka's `rdkafka.h`; a leading underscore marks those that
 apply to a whole record batch was observed with librdkafka 2.16 and Apache Kafka 4.1.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Reads the state of consumer groups: their members, their commits and their type."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Measures how far a consumer group is behind its topics, and reports the records that it has lost."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress

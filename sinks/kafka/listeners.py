@@ -4,8 +4,6 @@ A client asks `bootstrap.servers` only for the brokers' addresses, and then conn
 report a time-out or "brokers are down". Only librdkafka's log has the address and the cause.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -12,8 +12,6 @@ the group as rebalancing, over another connection. The group's description would
 aborts the process if the coordinator's connection fails during that request.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

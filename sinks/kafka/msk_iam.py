@@ -1,7 +1,5 @@
 """OAUTHBEARER tokens for Amazon MSK's IAM access control, signed by AWS's library. Needs the extra `aws-iam`."""
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Any, Final

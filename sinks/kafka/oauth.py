@@ -3,8 +3,6 @@
 If that function fails, confluent-kafka drops its error, and a new client waits 10 s for a token before it gives up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -2,8 +2,6 @@
 that a delivery guarantee depends on.
 """
 
-from __future__ import annotations
-
 import json
 import pkgutil
 import re

@@ -12,8 +12,6 @@ For example, `outbox-relay at=10 running=1 suspect=0 ended=2,3` says that record
 to 14 have finished. `ended` alternates between the lengths of unfinished and finished ranges, starting from `at`.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from itertools import accumulate, pairwise

@@ -3,8 +3,6 @@
 It joins no group and commits nothing.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ A *tombstone* deletes a key from a compacted topic. It is a message with an empt
 = true.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

@@ -5,8 +5,6 @@ check, and notes the `Gaps`. In a partition without a commit, a consumer starts 
 there proves something only if the same consumers have held the partition since before the job.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Transactional producers, and the look-up of the messages that earlier claims committed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Any, Final
 from uuid import UUID

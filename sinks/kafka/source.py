@@ -5,8 +5,6 @@ librdkafka sends the heartbeats. While the consumer has no free capacity, the pa
 a long job causes no rebalance.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from bisect import bisect_left

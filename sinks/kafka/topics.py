@@ -9,8 +9,6 @@ request. So that producer is replaced, and denied topics are checked by the admi
 requests.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future

@@ -13,8 +13,6 @@ If a commit gets no response, its result is unknown. The sender then takes over 
 anything else, and reads the commit record.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@
 consumers, and needs only the standard library.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Any

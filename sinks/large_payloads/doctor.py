@@ -1,7 +1,5 @@
 """The checks of `relay doctor` for the storage of large payloads: the access to the bucket, and its expiry rule."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ A label is `CREATED.KIND.HASHES`: the time of the insert in microseconds, the ki
 of each header. A kind or hashes that do not fit are replaced by `_`. Labels are stored, so this format cannot change.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b32decode, b32encode

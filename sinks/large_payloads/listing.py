@@ -5,8 +5,6 @@ S3's format, but reportedly rejects it in a request with an Amazon signature. So
 and send Google's parameters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlencode

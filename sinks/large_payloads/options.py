@@ -1,7 +1,5 @@
 """The configuration keys of `[sinks.NAME.large_payloads]`."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any, Final
 

@@ -5,8 +5,6 @@ another payload. With the hash in the key, the second payload cannot replace the
 Objects that were stored by release 1.2 or earlier have no label, and must stay readable.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Collection, Iterator, Mapping

@@ -4,8 +4,6 @@
 main thread, so a signal can interrupt them in a blocking call too.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Compares each message of a local sink with what its job declares, before the job runs."""
 
-from __future__ import annotations
-
 from sinks.base import SinkConfig
 from sinks.basics.events import Events
 from sinks.contract.concurrency import Call

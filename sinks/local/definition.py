@@ -1,7 +1,5 @@
 """Runs functions that are decorated with `relay.jobs.job`. This module needs only the standard library."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence

@@ -7,8 +7,6 @@ This module never loads Django itself. The application may import Django at any 
 again whether `django.db` has been imported.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor

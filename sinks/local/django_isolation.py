@@ -4,8 +4,6 @@
 that thread's connection, with its tenant and its transaction. So each job gets a `ThreadSensitiveContext`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

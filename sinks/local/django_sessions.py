@@ -3,8 +3,6 @@
 A session that cannot be reset is closed instead, which costs the next job only a new connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

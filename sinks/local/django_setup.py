@@ -1,7 +1,5 @@
 """Sets Django up before a local sink imports an application, as `manage.py` does before a command."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -2,8 +2,6 @@
 the privileges of the database's owner.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The event loop of an application's async functions."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator

@@ -1,7 +1,5 @@
 """The part of a `Run` in which the handler's own code runs, and in which another thread can interrupt it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

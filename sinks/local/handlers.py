@@ -1,7 +1,5 @@
 """Imports an application's jobs, handlers and hooks, and finds the handler of a message's kind."""
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The run of a handler in a child process, as the relay sees it."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

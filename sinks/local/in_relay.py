@@ -1,7 +1,5 @@
 """Runs handlers in the relay's own process: a synchronous function in a thread, and an async function as a task."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

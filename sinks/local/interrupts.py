@@ -5,8 +5,6 @@ interrupted only if it does not return. Nothing is interrupted inside a finalize
 such as `logging` or a connection pool.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Logs the end of each job, if `log_jobs` is set."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sinks import base

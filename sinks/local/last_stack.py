@@ -3,8 +3,6 @@
 The stack is written by a signal handler in C, so it needs neither the GIL nor the job's help.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import re

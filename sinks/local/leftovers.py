@@ -4,8 +4,6 @@
 job's thread has ended, garbage collection rolls that transaction back.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import sys

@@ -1,7 +1,5 @@
 """The start and the stop of an application in a process: its imports, and the hooks `on_start` and `on_stop`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Detects when the event loop of async jobs is blocked, and by which job. The watcher thread runs the checks."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Checks a message's kind and payload against the jobs in the application's source code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

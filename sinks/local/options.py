@@ -1,7 +1,5 @@
 """The configuration keys of a local sink."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Final, Literal
 

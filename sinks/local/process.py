@@ -1,7 +1,5 @@
 """Runs handlers in a child process, so that a crash affects nothing else, and a time-out can kill the handler."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -7,8 +7,6 @@ A thread that waits for a program cannot be interrupted, so the relay ends the p
 exception, because a job that ignores exit codes would go on as if the program had done its work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

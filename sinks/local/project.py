@@ -1,7 +1,5 @@
 """Searches the source in the current folder for jobs and `using(…)` calls, without running any of it."""
 
-from __future__ import annotations
-
 import ast
 import os
 from collections import deque

@@ -4,8 +4,6 @@ The server keeps running a query after its client has stopped waiting, or has ev
 nor patches a driver. It finds the connection by inspecting the thread's stack.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import dis

@@ -1,7 +1,5 @@
 """Turns a handler's result or exception into an outcome, and calls the failure hooks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace

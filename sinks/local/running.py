@@ -1,7 +1,5 @@
 """Gives a running job access to its own state. Like `message.py`, this module needs only the standard library."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final

@@ -9,8 +9,6 @@ later message of its key can start anywhere. The watcher's thread stops a run in
    runs is a *stuck job*, and gives up its slot.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from abc import abstractmethod

@@ -4,8 +4,6 @@ An exception elsewhere can skip cleanup. For example, no exception handler cover
 or the call of `__exit__` at the end of a `with` block.
 """
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache

@@ -5,8 +5,6 @@ Nothing is fenced: after a crash a function may be called again for a message th
 `message_id`.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import platform

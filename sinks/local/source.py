@@ -2,8 +2,6 @@
 database's owner. Values that are known only at run time are `UNKNOWN`.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import sys

@@ -4,8 +4,6 @@ django-tenants stores the tenant on the thread's connection object, even across 
 thread-local variable. Only their middleware resets it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

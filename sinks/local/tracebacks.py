@@ -1,7 +1,5 @@
 """Formats an application's exceptions. Their text is omitted unless requested, because it may quote a payload."""
 
-from __future__ import annotations
-
 import importlib
 import linecache
 import os.path

@@ -1,7 +1,5 @@
 """Makes another thread run a callback at each step of the functions on its stack. Other threads have no overhead."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence, Set

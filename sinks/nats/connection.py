@@ -8,8 +8,6 @@ the stream's leader step down, but that needs an operator's permission, and dist
 when NATS 2.11 is out of use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """The checks of `relay doctor` for NATS: a sink's streams, their settings, and the user's permissions."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Iterator, Mapping

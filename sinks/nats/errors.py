@@ -16,8 +16,6 @@
 Sources: `server/errors.json`, `stream.go`, `jetstream_cluster.go`, `store.go` and `client.go` of nats-io/nats-server.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

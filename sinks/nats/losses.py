@@ -8,8 +8,6 @@ The check comes before publishing, because the stream remembers the id of a mess
 a second copy for a duplicate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

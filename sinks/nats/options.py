@@ -1,7 +1,5 @@
 """The NATS sink's settings, and the login arguments derived from them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any, ClassVar, Final, Literal

@@ -1,7 +1,5 @@
 """Encodes a message for NATS. docs/sinks/nats.md lists its parts."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 from urllib.parse import quote

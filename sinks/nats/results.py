@@ -4,8 +4,6 @@ A consumer's ack floor also moves past messages that precede its start, and mess
 were never processed, so each check records them as `Gaps`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache, partial
 from typing import Any, Final

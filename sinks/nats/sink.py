@@ -5,8 +5,6 @@ sink creates no stream. `publications.py` encodes messages, `connection.py` publ
 the answers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads streams and their consumers by the JetStream API, for the window, the ramp and the doctor."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The rules of NATS subjects: tokens between dots, with the wildcards `*` for one token and `>` for the rest."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

@@ -8,8 +8,6 @@ A connection that the broker has blocked is kept. When its alarm ends, the broke
 even a closed one. So a new connection for each probe would deliver one more copy of the probe's messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

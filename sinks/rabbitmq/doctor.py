@@ -1,7 +1,5 @@
 """The checks of `relay doctor` for RabbitMQ. They use only AMQP, which cannot list bindings or a queue's settings."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from functools import partial

@@ -17,8 +17,6 @@ Sources: the handling of `basic.publish` in `deps/rabbit/src/rabbit_channel.erl`
 `pika/connection.py`. tests/integration/pipelined/test_rabbitmq.py provokes each on a real server.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

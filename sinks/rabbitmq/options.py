@@ -1,7 +1,5 @@
 """The RabbitMQ sink's configuration keys."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, ClassVar, Final, Literal, Self
 

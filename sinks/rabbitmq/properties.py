@@ -1,7 +1,5 @@
 """The `properties` setting: templates for optional AMQP properties."""
 
-from __future__ import annotations
-
 import math
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Encodes a message as the arguments of `basic.publish`. docs/sinks/rabbitmq.md lists its parts."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

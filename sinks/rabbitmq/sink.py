@@ -8,8 +8,6 @@ A returned message is dropped only on request, because RabbitMQ returns it in th
 a binding is merely not deployed yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any

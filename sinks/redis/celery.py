@@ -1,7 +1,5 @@
 """The Celery sink: pushes each message as a task in Celery's protocol 2, as kombu's Redis transport does."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Sequence
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 redis-py's own cluster client is not used: it retries by itself, but the relay must know what became of each request.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

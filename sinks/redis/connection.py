@@ -1,7 +1,5 @@
 """One sender's connection to Redis. redis-py's retries are disabled, because only the relay may resend."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace

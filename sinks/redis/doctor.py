@@ -1,7 +1,5 @@
 """The checks of `relay doctor` for Redis: durability, eviction, role, memory and permissions."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

@@ -6,8 +6,6 @@ knows, and raises a specific exception class instead. These spellings were obser
 Valkey 8.1 and 9.1.
 """
 
-from __future__ import annotations
-
 import re
 
 from redis import exceptions as redis

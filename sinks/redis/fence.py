@@ -14,8 +14,6 @@ of the next call does not show whether the first was executed.
 Marks are per batch, because a mark for each message would double the memory that a small job needs.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache

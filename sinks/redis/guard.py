@@ -3,8 +3,6 @@
 `guard.lua` refuses the push on a server that may evict messages. After the push, replicas must confirm it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Callable

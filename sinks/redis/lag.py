@@ -1,7 +1,5 @@
 """Measures how far a consumer group is behind its stream, and reports the entries that it has lost."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection
 from pathlib import Path

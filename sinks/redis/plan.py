@@ -1,7 +1,5 @@
 """The pushes of one batch, packed as arguments of `fence.lua`."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -9,8 +9,6 @@ key that ends in `:INDEX:running`. The workers' code is in `relay/celery/results
 `sidekiq/results.rb`.
 """
 
-from __future__ import annotations
-
 import re
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Calls `fence.lua`: builds its arguments, and interprets its reply."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path

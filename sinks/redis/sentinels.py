@@ -8,8 +8,6 @@ Asking is not enough, because the sentinels learn of a promotion up to two secon
 batch too. Revisit this when Redis rejects writes on an isolated primary.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass

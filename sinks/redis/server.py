@@ -1,7 +1,5 @@
 """The fence on a single Redis server, and what a sink reads of a server's settings when it opens."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """The Sidekiq sink: pushes each message as a job, as Sidekiq's own client does (versions 6.4 to 8.1)."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

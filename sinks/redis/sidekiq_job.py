@@ -4,8 +4,6 @@ Times are seconds with a decimal point: versions up to 7 want float seconds, and
 milliseconds, still reads a float as seconds. Arguments are spliced in as text, never parsed.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping

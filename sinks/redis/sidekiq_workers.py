@@ -1,7 +1,5 @@
 """The `relay doctor` check that a Sidekiq process listens to each queue that gets jobs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator
 from functools import partial

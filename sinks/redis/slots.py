@@ -10,8 +10,6 @@ Each call is independent: its messages are delivered once, whatever becomes of t
 The whole sink is unavailable only if all of its nodes or slots are.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

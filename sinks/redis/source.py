@@ -9,8 +9,6 @@ reads. The turn is a lock: a Redis key with a lease. Each command checks the tur
 member that has lost the turn cannot change anything.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

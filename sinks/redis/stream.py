@@ -1,7 +1,5 @@
 """The Redis Streams sink: adds one entry for each message. docs/sinks/redis-streams.md lists an entry's fields."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any, Final

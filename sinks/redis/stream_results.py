@@ -4,8 +4,6 @@ Redis stores only a group's last id and its pending entries. An entry that the g
 each check also notes the `Gaps`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 

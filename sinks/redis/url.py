@@ -3,8 +3,6 @@
 A login before the hosts and a query with options of redis-py apply to every server.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -3,8 +3,6 @@
 All threads are daemons. The standard library's pool would delay the exit of the process until its work has ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

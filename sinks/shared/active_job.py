@@ -1,7 +1,5 @@
 """Reads the data of Rails' Active Job, which retries a failed job by enqueuing a new one with the same `job_id`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sinks.receipts import digest

@@ -1,7 +1,5 @@
 """The two headers that carry an adopted job's attempt count and attempt limit from its original table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

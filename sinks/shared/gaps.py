@@ -4,8 +4,6 @@ A group's position also advances when the group starts at the end, when somebody
 unread messages. A ramp's tracker notes such ranges at each check, and does not count the jobs in them as finished.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -1,7 +1,5 @@
 """Maps a message's kind to the name that a consumer has for it: a Sidekiq class, a Celery task, or a BullMQ job."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache

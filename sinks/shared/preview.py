@@ -1,7 +1,5 @@
 """A message as a sink's consumer would get it, made without contacting the broker."""
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Mapping

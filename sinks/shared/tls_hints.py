@@ -1,7 +1,5 @@
 """Adds the usual cause to the errors that a wrong TLS setting produces. OpenSSL's and the clients' texts name none."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The checks of `relay doctor` for SNS: the topics that a sink needs, their size limits and their subscriptions."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The SNS sink's configuration keys."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

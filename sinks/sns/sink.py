@@ -4,8 +4,6 @@ Delivery is at least once. A FIFO topic drops a duplicate that arrives within fi
 `sinks.shared.aws`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

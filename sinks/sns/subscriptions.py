@@ -1,7 +1,5 @@
 """Finds out whether a topic drops its messages, because it has neither a confirmed subscription nor an archive."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import defaultdict

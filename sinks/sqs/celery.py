@@ -1,7 +1,5 @@
 """Encodes a message as a Celery task, as kombu's SQS transport does: `envelope = "celery"`."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The calls of SQS's API that the sink and its checks make."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

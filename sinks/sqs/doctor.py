@@ -1,7 +1,5 @@
 """The checks of `relay doctor` for SQS: the queues that a sink needs, their limits and their dead-letter policies."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator, Mapping

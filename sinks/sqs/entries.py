@@ -1,7 +1,5 @@
 """Encodes a message as an entry of `SendMessageBatch`: its queue and its delay. The rest is in `sinks.shared.aws`."""
 
-from __future__ import annotations
-
 import math
 from functools import cached_property
 from typing import Final

@@ -2,8 +2,6 @@
 which the received messages were sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The SQS sink's configuration keys, and the botocore options that follow from them and from the queue's URL or ARN."""
 
-from __future__ import annotations
-
 import os
 import re
 import string

@@ -1,7 +1,5 @@
 """Turns a received SQS message into a record, even if SNS has wrapped it in a notification."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

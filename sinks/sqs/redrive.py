@@ -1,7 +1,5 @@
 """A queue's redrive policy: SQS dead-letters a message after a number of receives, regardless of their outcomes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Final

@@ -7,8 +7,6 @@ The counts may be a minute old. So a job has finished only if none of the last m
 and if it was sent before that minute. By then the dead-letter queue's count shows the job, if it went there.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple

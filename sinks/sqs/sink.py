@@ -4,8 +4,6 @@ Delivery is at least once. A FIFO queue drops a duplicate that arrives within fi
 consumers, with the same `message_id`. The sending is in `sinks.shared.aws`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -9,8 +9,6 @@ A queue has no consumer groups, so a message that this consumer does not want ma
 message is hidden for a while instead of deleted. SQS counts that like a receive that ended in a crash.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

@@ -13,8 +13,6 @@ Nothing is skipped: where sinks may differ, the class declares what its sink doe
 values.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """The contract suite's part for sinks with a fence, such as those in Redis."""
 
-from __future__ import annotations
-
 import pytest
 
 from sinks.base import DELIVERED, ClaimRevoked, Delivered, Reject

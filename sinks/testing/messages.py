@@ -1,7 +1,5 @@
 """Messages and batches to test a sink with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 from uuid import uuid4

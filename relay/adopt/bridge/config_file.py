@@ -1,7 +1,5 @@
 """Adds a bridge to the text of `relay.toml`, or changes one, and keeps the rest of the file as it is."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -1,7 +1,5 @@
 """The settings of a bridge while `relay init` works on them: inferred or configured at first, and then answered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from copy import deepcopy

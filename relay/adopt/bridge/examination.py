@@ -1,7 +1,5 @@
 """The second step of `relay init --table`: finds the questions, problems and warnings of a proposal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from copy import copy
 from dataclasses import replace

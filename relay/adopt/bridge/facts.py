@@ -1,7 +1,5 @@
 """The three facts of a bridge: which rows are sent, what happens to a sent row, and what the consumer receives."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ would lose the resulting deadlock, so the build gives way. An interrupted build 
 writers down and serves no query, so that index is dropped.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -3,8 +3,6 @@
 The setup only adds objects, is idempotent, and may run in several processes at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """The third step of `relay init --table`: lists what a confirmed proposal adds to the database, and installs it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Writes the SQL that keeps a Kafka record's binary key and headers, and its tombstones, as the poller sent them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

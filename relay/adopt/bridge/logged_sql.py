@@ -1,7 +1,5 @@
 """Finds the statement in a line from an ORM's log, and the placeholders that its driver has left in it."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

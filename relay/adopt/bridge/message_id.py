@@ -3,8 +3,6 @@
 A draft's settings hold only the table's own id. The row hash and the mark are added when the file's text is written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

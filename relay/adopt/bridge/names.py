@@ -1,7 +1,5 @@
 """Chooses the names of a new adoption and its sink."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from contextlib import suppress

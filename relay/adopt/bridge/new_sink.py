@@ -1,7 +1,5 @@
 """Chooses the settings of a new sink, and applies `--set` to a job library's migration."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import deepcopy
 from typing import Any

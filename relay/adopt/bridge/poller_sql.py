@@ -1,7 +1,5 @@
 """Reads the SQL that a user has copied from their poller: a whole statement, or only the clause that matters."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The first step of `relay init --table`: proposes the file's new text from the table and the user's answers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Compares a bridge's records with those that the table's old poller has written, within a time limit."""
 
-from __future__ import annotations
-
 import shlex
 import threading
 import time

@@ -1,7 +1,5 @@
 """What a user asks of `relay init --table`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Set
 from dataclasses import dataclass

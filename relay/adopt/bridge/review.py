@@ -1,7 +1,5 @@
 """Previews a bridge, so that the user can check it before it runs. Nothing is changed or sent."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass

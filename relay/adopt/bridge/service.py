@@ -1,7 +1,5 @@
 """Chooses the service of the file that `relay init` writes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The switch removes the outbox from the connector's publication. If anything else
 whole schemas, the connector first moves to a private copy of it.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Samples a table's rows for `relay compare`, and converts them to messages. Nothing is committed."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import defaultdict

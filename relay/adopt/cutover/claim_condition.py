@@ -5,8 +5,6 @@ relays publish the jobs that they skip. They also publish a digest of their conf
 generated for another configuration has another digest, and hides nothing.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

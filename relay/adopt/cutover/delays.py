@@ -5,8 +5,6 @@ that second. A relay restores the job's original time and moves the job in one t
 delay expires, and a native worker runs the job.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import psycopg

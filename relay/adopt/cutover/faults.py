@@ -4,8 +4,6 @@ The head start's trigger hides its own errors, so that no insert fails. Without 
 fit its table would only show as a low share.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Gates: the conditions for `relay cutover finish`, after which no rollback is possible."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -12,8 +12,6 @@ The head start ends with the cut-over, unless native workers remain. A cut-over 
 to create or drop it is a warning, and fails no step.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple

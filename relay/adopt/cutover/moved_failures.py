@@ -3,8 +3,6 @@
 Active Job retries a job by enqueuing a new one, in the broker or in the native table. All of these count as one job.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple

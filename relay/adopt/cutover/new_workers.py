@@ -3,8 +3,6 @@
 Unlike a ramp, this needs no proof of success. A concern blocks only on evidence that jobs are not being done.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress

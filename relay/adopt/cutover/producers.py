@@ -4,8 +4,6 @@ The suggested grants cover only the privileges that a trigger needs. None are su
 its restrictions on the native table. Such a role can still insert jobs, but the trigger ignores them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

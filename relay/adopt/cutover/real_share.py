@@ -1,7 +1,5 @@
 """Estimates the share that relays really take, and finds the likely reason if it is far from the one that is set."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

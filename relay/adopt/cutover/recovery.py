@@ -1,7 +1,5 @@
 """Returns stranded jobs to the native table, without a relay and without a change of share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

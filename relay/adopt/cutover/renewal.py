@@ -1,7 +1,5 @@
 """Renews the head start, so that new jobs are hidden from native workers only while a mover is ready to take them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -9,8 +9,6 @@ no capacity for. While no relay is ready, the trigger reserves nothing, and retu
 to the table.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial

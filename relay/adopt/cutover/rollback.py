@@ -5,8 +5,6 @@ it halts claims, waits for those under way, and resumes the sink. If the process
 the rollback is run again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

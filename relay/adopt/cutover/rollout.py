@@ -1,7 +1,5 @@
 """A cut-over's part in the polling loop: head starts, shadow copies, and throttling beside native workers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Relays store periodic samples of a cut-over's job and message counts, and the dashboard plots them."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Final, NamedTuple
 

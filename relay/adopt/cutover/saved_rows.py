@@ -5,8 +5,6 @@ a rename, so within one table the numbers distinguish a rename from a drop. If t
 refused, because a guess could lose a value.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A trigger is needed because native workers finish and delete most jobs before a polling relay could see them.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 from uuid import uuid4

@@ -3,8 +3,6 @@
 The new share is already committed, and takes effect without this work. So a failure here is only a warning.
 """
 
-from __future__ import annotations
-
 from relay.adopt.cutover import head_start
 from relay.adopt.cutover.status import log_counts
 from relay.config.adoptions import AdoptionSettings

@@ -3,8 +3,6 @@
 These functions also work before the schema exists. Do not call them inside a transaction.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from relay.adopt.cutover.steps import CutoverState, read_state

@@ -1,7 +1,5 @@
 """Reads the status of a cut-over: job and message counts, gates, the log, and who still uses the native table."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 from datetime import datetime

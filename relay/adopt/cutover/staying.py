@@ -1,7 +1,5 @@
 """Detects that the jobs which stay in the native table at 100% are not being run."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The steps of a cut-over. Each changes its state in one transaction, together with a row in `relay.cutover_log`."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ from the adopted table, or from a table that had the same name earlier, accordin
 must confirm any other table with `relay cutover recover --from`.
 """
 
-from __future__ import annotations
-
 import shlex
 import time
 from typing import Final, NamedTuple

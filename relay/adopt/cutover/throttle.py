@@ -6,8 +6,6 @@ table's statistics, because few libraries register their workers. Relays count t
 `relay.own_changes`, and attribute all other changes to workers.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Any, Final

@@ -7,8 +7,6 @@ The data is joined in SQLite, in a temporary file. Joining millions of rows in P
 primary, and would hold a snapshot for a long time.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing

@@ -3,8 +3,6 @@
 The relay does not send them by itself, because it cannot know whether the poller has sent them, or still runs.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final, NamedTuple
 

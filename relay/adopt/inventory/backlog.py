@@ -1,7 +1,5 @@
 """The backlog of an adoption: the due rows of its table that relays should have moved."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

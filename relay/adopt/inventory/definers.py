@@ -3,8 +3,6 @@
 The head-start trigger of such an insert runs as the function's owner, so that role needs the trigger's privileges.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

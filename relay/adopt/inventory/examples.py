@@ -1,7 +1,5 @@
 """Builds the inventory's examples: one waiting job of each kind, as the adoption's sink would send it."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Counts a library's finished jobs. If its workers keep up, only these show which queues and features are in use."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from relay.adopt.libraries import table_checks

@@ -1,7 +1,5 @@
 """Checks the system catalog for problems that would fail a later step of a cut-over, to report them early."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

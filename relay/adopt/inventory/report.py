@@ -3,8 +3,6 @@
 Counts cover the whole table. Sizes, ages and untranslatable jobs come from a sample of the oldest jobs.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -3,8 +3,6 @@
 Call `table_checks.check` first. These functions may read the whole table.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Samples the values of a custom table, from which the plan infers the meaning of its columns."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A row may move at any time, so the caller must select the outbox's messages only after these searches.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ therefore identifies a job as `QUEUE:SEQ:ID`, so a later job with the same id be
 does not overwrite that job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Celery with kombu's SQLAlchemy transport: a row holds a task's headers and its base64-encoded body."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any, ClassVar

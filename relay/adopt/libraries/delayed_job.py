@@ -1,7 +1,5 @@
 """Delayed Job with ActiveRecord: its jobs are Ruby objects serialized as YAML."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final
 

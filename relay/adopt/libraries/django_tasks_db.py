@@ -1,7 +1,5 @@
 """django-tasks-db, the table queue of Django's tasks framework. Rows become messages for `relay.django`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """The adapter for GoodJob, a Rails queue that holds only ActiveJob jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final, Literal
 

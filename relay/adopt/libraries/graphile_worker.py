@@ -1,7 +1,5 @@
 """Graphile Worker: a job's task is the kind; a named queue, whose jobs run one after the other, is the key."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Oban: a job's worker is the kind, its arguments the payload."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """pg-boss: a queue's name is the kind of its jobs, their data the payload; a group is the key."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, ClassVar, NamedTuple
 

@@ -1,7 +1,5 @@
 """PGMQ: each queue is a table. A message's kind is one of its fields, or the queue's name; its group is the key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Any, ClassVar

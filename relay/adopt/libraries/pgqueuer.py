@@ -1,7 +1,5 @@
 """PgQueuer: a job's entrypoint is the kind. Its payload is sent as JSON if it parses as JSON, else as bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Procrastinate: a job's task is the kind, its arguments the payload, its lock the key."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import ClassVar
 

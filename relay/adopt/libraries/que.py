@@ -1,7 +1,5 @@
 """The adapter for Que, a Ruby queue. It holds ActiveJob jobs in a wrapper class, and plain `Que::Job` jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 

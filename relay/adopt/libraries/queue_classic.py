@@ -1,7 +1,5 @@
 """The adapter for Queue Classic, a Ruby queue. It holds ActiveJob jobs in a wrapper, and calls of any Ruby method."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 

@@ -1,7 +1,5 @@
 """The adapter for River, a Go queue: a job's kind is the message's kind, and its arguments are the payload."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """The adapter for Solid Queue, a Rails queue of ActiveJob jobs. A job's state is a row in that state's own table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Fills in the SQL fragments that several statements of a built-in library share."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from psycopg.sql import SQL, Composable

@@ -1,7 +1,5 @@
 """Splits SQL text into tokens, to compare it, or to find the columns that it names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple

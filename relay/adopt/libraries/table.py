@@ -1,7 +1,5 @@
 """The adapter for a custom jobs table. Settings describe its columns, and how a job is marked as done."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from copy import copy

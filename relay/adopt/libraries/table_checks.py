@@ -1,7 +1,5 @@
 """Reads a library's tables from the system catalog: missing columns, unknown columns and tables, and grants."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -10,8 +10,6 @@ Two rules ensure that:
 `LOCK TABLE` is no way to take the write locks, because a grant on columns does not permit it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 from uuid import uuid4

@@ -1,7 +1,5 @@
 """The plan's advice on the capture trigger, for an outbox that polling cannot send in the order of writing."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Distinguishes queue tables from related tables, such as those for results, history and schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from relay.adopt.libraries.custom_table import vocabulary as words

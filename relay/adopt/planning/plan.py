@@ -1,7 +1,5 @@
 """`relay adopt plan`: finds the queues in a database, and lists what a cut-over of each needs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Chooses the sink of a plan: either a configured sink, or the settings for a new one."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Writes sections of `relay.toml`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

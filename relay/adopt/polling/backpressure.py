@@ -8,8 +8,6 @@ Messages that wait for a key, a destination, a hold or a retry do not count, unl
 stay behind.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping

@@ -5,8 +5,6 @@ workers that could run such a job, so the job becomes a dead message instead. A 
 it cannot be copied in full.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Parses and serializes a job's headers without changing their fractions. `json.dumps` would turn 1.10 into 1.1."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

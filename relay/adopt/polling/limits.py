@@ -1,7 +1,5 @@
 """Checks a job against its sink's limits. A job that the sink would refuse stays where native workers can run it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

@@ -4,8 +4,6 @@ Any number of relays may poll a table: each takes the rows that the others have 
 only one relay moves rows at a time.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,5 @@
 """Keeps a mover from reading another service's table, or its own under another service's name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

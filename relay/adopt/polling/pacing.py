@@ -1,7 +1,5 @@
 """A mover's pace: the size of its batches, and its sleep after it has caught up with its table."""
 
-from __future__ import annotations
-
 import math
 import random
 import threading

@@ -1,7 +1,5 @@
 """Chooses the rows of each batch, and isolates those that make a batch fail."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Runs an adapter's statements that return jobs, and converts their rows to `Job` objects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Logs a mover's problems with few repetitions, and registers its table as a source table."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

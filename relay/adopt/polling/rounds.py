@@ -1,7 +1,5 @@
 """The input and the result of a polling round, and the interface through which a cut-over takes part in it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Any, NamedTuple, Protocol

@@ -8,8 +8,6 @@ full scan.
 No floor is used while a full scan is cheap, or if the rows of a key must move in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any, Final
 

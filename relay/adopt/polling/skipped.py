@@ -4,8 +4,6 @@
 mover from taking them again and again.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 The statement handles only ordinary rows. A batch with any other row takes the Python path, which is the reference.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, Final, NamedTuple
 

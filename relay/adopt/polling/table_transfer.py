@@ -1,7 +1,5 @@
 """The transfer for custom tables. Their SQL is generated, so it can combine statements and use a scan floor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Transfers one batch: jobs are locked, converted, written to the outbox, and finished in their table."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ create the library's tables, add jobs, and claim and complete one as a native wo
         def url(self, my_database): return my_database
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The cut-over tests of the contract suite: shares, head starts, rollback and shadow copies."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

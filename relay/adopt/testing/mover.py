@@ -1,7 +1,5 @@
 """A mover that a test runs round by round."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from relay.adopt.cutover.rollout import CutoverRollout

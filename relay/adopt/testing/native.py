@@ -1,7 +1,5 @@
 """The methods that a library's test class must implement, and the helpers that the suite's tests use."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

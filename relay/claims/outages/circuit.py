@@ -7,8 +7,6 @@ recovered, claims start small and double in size with each success. A probe take
 refuses them, `searches.py` tries other messages.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

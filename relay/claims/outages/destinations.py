@@ -8,8 +8,6 @@ probed together, as if they had one destination. No new message is addressed to 
 message to be parked without a send.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import time

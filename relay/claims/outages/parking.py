@@ -9,8 +9,6 @@ ensure that. A transaction that parks messages writes the destination's row afte
 messages locks the destination's row first, and looks for the messages in a later statement.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Mapping

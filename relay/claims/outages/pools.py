@@ -5,8 +5,6 @@ If each refused message had its own retry time, thousands of them would keep all
 probe at a time. Revisit this if users need a limit on the time until each such message is retried.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

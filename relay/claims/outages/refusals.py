@@ -8,8 +8,6 @@ broker that is down would accept neither message, and a broker that throttles wo
 pause. After `STRIKES` strikes in a row, the refusals count as *selective*, and only the refused messages wait.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -4,8 +4,6 @@ A search follows each probe of the circuit that was completely refused, and each
 So failing messages at the head of the queue, however many, cannot block the messages behind them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -2,8 +2,6 @@
 groups take turns. The choice only reads, and the claim checks each message again.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict, deque
 from collections.abc import Collection

@@ -5,8 +5,6 @@ admits a batch, so all relays together choose as one worker would. In other sink
 because at full speed a shared rotation would make workers wait for each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any
 from uuid import UUID

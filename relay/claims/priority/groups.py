@@ -6,8 +6,6 @@ below the commit horizon. If a message has become ready again under an old id, r
 where that is lower than the hint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from itertools import islice, pairwise

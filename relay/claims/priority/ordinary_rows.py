@@ -6,8 +6,6 @@ behind it. Messages above the horizon, and messages that came back under an old 
 for each claim.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from operator import attrgetter

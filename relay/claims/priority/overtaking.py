@@ -9,8 +9,6 @@ A key's messages with a priority or a group are in the index `outbox_keys`. Its 
 shard, from its first ordinary message up to the chosen one.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Tracks, in memory, whose turn it is among a sink's priorities and groups, and how many messages each is owed."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

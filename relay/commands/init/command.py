@@ -1,7 +1,5 @@
 """`relay init`."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Prints the sections of `relay init --table`, or collects the fields of its JSON document."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """The variables with which a container runs `relay init --table` before `relay run`."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """Asks the user at a terminal to confirm or replace each fact of a bridge."""
 
-from __future__ import annotations
-
 import re
 import select
 import sys

@@ -1,7 +1,5 @@
 """`relay init --table`: has a proposal confirmed, in a terminal or by options, and installs it."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The part of `relay init --table` that previews the migration off a job library."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

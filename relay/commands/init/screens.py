@@ -1,7 +1,5 @@
 """Words the three facts of a bridge, as SQL and with the evidence for and against them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import replace

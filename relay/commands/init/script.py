@@ -1,7 +1,5 @@
 """Confirms a bridge without a terminal: prints its facts, and fails if a question or a problem remains."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict
 

@@ -1,7 +1,5 @@
 """Reads `relay init --service`, or asks whether the new configuration is that of another service."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Sequence
 from contextlib import closing

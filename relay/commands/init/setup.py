@@ -1,7 +1,5 @@
 """The setup of the database, as `relay init --table`, `relay apply --setup` and `relay run --setup` run it."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """Reads the options of `relay init --table`, which a container passes as variables."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from relay.commands import Globals

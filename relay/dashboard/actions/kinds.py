@@ -4,8 +4,6 @@ Counting also decides what the action may touch: the ids found if the count is e
 and existed at the time of the count. Each action can be run again from its beginning, so resuming needs no position.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Runs confirmed actions, each in a thread with a connection of its own. No request waits for one."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """The steps of an action: count, confirm, watch, stop, resume. Each step leads to the action's own page."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,8 +1,6 @@
 """The page of one pending or dead message. Its payload and headers are read only on request, and are masked here unless
 the user may see them unmasked."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import groupby

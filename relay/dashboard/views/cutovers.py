@@ -1,7 +1,5 @@
 """The dashboard's page of bridges and migrations, which shows each table beside its sink."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from itertools import pairwise

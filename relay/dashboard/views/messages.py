@@ -1,7 +1,5 @@
 """The lists of waiting messages, dead messages and stuck keys."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

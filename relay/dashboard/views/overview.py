@@ -3,8 +3,6 @@
 Message counts come from the stored stats. The page itself counts only the messages of the first few holds.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The page of the running jobs."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from relay.admin import messages, running

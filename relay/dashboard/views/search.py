@@ -1,7 +1,5 @@
 """The page of the search box: the messages that one step of a search found, each with its trace."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """The page of one sink: its numbers, plots, destinations, relays, routes and settings."""
 
-from __future__ import annotations
-
 import json
 
 from starlette.responses import Response

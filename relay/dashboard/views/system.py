@@ -1,7 +1,5 @@
 """The dashboard's pages of relays and claims, routes, what holds vacuum back, and the audit log."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from starlette.responses import Response

@@ -3,8 +3,6 @@
 So a new SQL file needs no Python file, and `migrate --check` and `showmigrations` still see that an upgrade is due.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from importlib.abc import Loader

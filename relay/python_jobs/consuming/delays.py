@@ -11,8 +11,6 @@ outage the allowance is soon 0, and the backlog stays in the broker.
 Keeping only offsets, and reading the records again, would need a second reader for Kafka, and cannot work with SQS.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Collection, Iterable

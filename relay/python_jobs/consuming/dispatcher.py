@@ -7,8 +7,6 @@ goes for a job that cannot start and is *set aside* in the outbox (`delays.py`),
 A record whose lease is lost is dropped, because the broker redelivers it.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

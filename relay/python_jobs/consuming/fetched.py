@@ -1,7 +1,5 @@
 """The jobs that a fetcher has read from the broker and not yet acknowledged. Each key's jobs stay in order."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import count, takewhile

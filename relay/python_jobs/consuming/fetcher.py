@@ -4,8 +4,6 @@ The worker's scheduler gets jobs from two *feeds*. The worker fills one feed fro
 other from the broker. To the broker, the fetcher is one consumer of a group.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

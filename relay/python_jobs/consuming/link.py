@@ -1,7 +1,5 @@
 """The state that a worker shares with its fetcher: the sink, the scheduler, and the jobs that the outbox takes over."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Sequence

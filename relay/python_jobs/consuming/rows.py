@@ -2,8 +2,6 @@
 outbox.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from hashlib import sha256

@@ -5,8 +5,6 @@ messages must not run from the broker meanwhile. The store reads the waiting key
 adds the keys of the jobs that it stores. So the database is asked only about keys that have waited.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

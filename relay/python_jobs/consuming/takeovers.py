@@ -6,8 +6,6 @@ position, and a fault of the broker does not stop them.
 A takeover that has committed is never undone. Another consumer may have found its rows, and acknowledged their records.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds the setting that removes a difference, by trying the likely ones on all compared rows."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds the existing producer's partitioner and tombstones in its topics. This also works if its rows are gone."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

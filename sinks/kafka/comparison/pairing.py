@@ -6,8 +6,6 @@ not a false match, because records count as equal only if they have the same byt
 the record that has its key and shares the most fields with it.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

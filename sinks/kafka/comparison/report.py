@@ -1,7 +1,5 @@
 """Reads the existing producer's records, and groups their differences from ours."""
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Searches Kafka for the records of the sampled rows, and explains why a row has none."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

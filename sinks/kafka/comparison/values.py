@@ -1,7 +1,5 @@
 """Compares JSON values by their meaning."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

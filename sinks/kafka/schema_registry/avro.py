@@ -1,7 +1,5 @@
 """Encodes plain JSON as Avro. A union's value needs the wrapper of Avro's own JSON encoding only if it is ambiguous."""
 
-from __future__ import annotations
-
 import copy
 import io
 import math

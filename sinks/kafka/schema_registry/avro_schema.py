@@ -4,8 +4,6 @@ fastavro's own parser refuses schemas that registries hold: those with a comment
 or an invalid logical type.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from decimal import Decimal

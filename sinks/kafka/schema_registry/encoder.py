@@ -9,8 +9,6 @@ serializers of confluent-kafka are not used: they would parse each schema again,
 A payload that fits two event types is rejected, because a guess could make a consumer act on the wrong event.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Validates a payload against a JSON Schema. The payload's bytes are sent unchanged, behind the schema's id."""
 
-from __future__ import annotations
-
 from decimal import localcontext
 from functools import cache
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The configuration table `[sinks.NAME.schema_registry]`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final, Literal
 from urllib.parse import urlsplit

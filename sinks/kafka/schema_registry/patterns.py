@@ -8,8 +8,6 @@ The library jsonschema-rs needs no stand-in, but it refuses common patterns, suc
 Revisit this if jsonschema gets such an option.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

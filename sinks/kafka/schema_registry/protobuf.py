@@ -1,7 +1,5 @@
 """Encodes JSON as a message of a Protobuf schema, following Protobuf's JSON mapping."""
 
-from __future__ import annotations
-
 import copy
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Compiles a Protobuf schema of a registry, with its references and the standard files that it imports."""
 
-from __future__ import annotations
-
 import base64
 import re
 import subprocess

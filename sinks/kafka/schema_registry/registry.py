@@ -1,7 +1,5 @@
 """Fetches schemas from a registry. It only reads: the relay never registers a schema."""
 
-from __future__ import annotations
-
 import re
 import time
 from typing import Final

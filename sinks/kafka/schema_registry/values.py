@@ -3,8 +3,6 @@
 The serializers' own conversions cut digits off and quote values in their errors, so no value reaches them unchecked.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -1,7 +1,5 @@
 """Finds the codec of an annotation. A type without a codec is treated as plain JSON."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import types

@@ -3,8 +3,6 @@
 Errors name types, parameters and fields. They never quote a value or a key, because those are payload data.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

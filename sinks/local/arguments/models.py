@@ -1,7 +1,5 @@
 """Codecs for pydantic's models and types. They use the pydantic that the application has already imported."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -4,8 +4,6 @@ The writer lists the arguments that it has converted in a header. The worker res
 them, and decodes the others, which any program may have written.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Callable, Iterable, Mapping

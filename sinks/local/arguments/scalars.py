@@ -1,7 +1,5 @@
 """The types of the standard library that are written as text."""
 
-from __future__ import annotations
-
 import re
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal

@@ -7,8 +7,6 @@ If the field is unset in only some of the models at that path, one digit per mod
 `lines.comment:010`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Set
 from itertools import repeat

@@ -4,8 +4,6 @@ If a node fails, only its queues wait. Their jobs may have arrived, but BullMQ d
 sent again.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections import defaultdict

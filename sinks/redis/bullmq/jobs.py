@@ -6,8 +6,6 @@ one job fails. Instead, the client gets a stub connection that returns each scri
 This goes beyond BullMQ's documented API, so revisit it with each major version.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache, partial
 from pathlib import Path
 from types import SimpleNamespace

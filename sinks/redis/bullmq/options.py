@@ -3,8 +3,6 @@
 The rules are those of `Job.validateOptions` and `QueueBase` in BullMQ 6.9.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, field_validator, model_validator

@@ -1,7 +1,5 @@
 """The results of a cut-over's jobs in BullMQ: from the job itself, or from the queue's events if it was removed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 

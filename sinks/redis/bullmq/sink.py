@@ -4,8 +4,6 @@ This sink has no fence, because BullMQ drops a job whose id already exists. A me
 job has been removed. Connections, fail-over and error classification are shared with the other Redis sinks.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial

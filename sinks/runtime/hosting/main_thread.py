@@ -1,7 +1,5 @@
 """Imports an application in the main thread, where Python allows a module to set signal handlers."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import signal

@@ -1,7 +1,5 @@
 """Notices the monkey patches of gevent and eventlet, which replace the threads and sockets that a relay runs on."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Signal handlers that a fork does not inherit. `multiprocessing` needs that, as it ends its workers with SIGTERM."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -4,8 +4,6 @@ Heroku, terminals and some supervisors signal every process at once. That kills 
 fails through no fault of its own.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 import time

@@ -1,7 +1,5 @@
 """The watcher: one thread that stops a process's jobs at a timeout or a shutdown, and enforces other time limits."""
 
-from __future__ import annotations
-
 import threading
 import time
 from abc import ABC, abstractmethod

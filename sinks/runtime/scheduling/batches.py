@@ -1,7 +1,5 @@
 """Implements `Sink.send` for sinks that make individual calls, by running each batch through its own scheduler."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -1,7 +1,5 @@
 """Classifies a failure as the message's fault or the destination's, based on the destination's recent calls."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

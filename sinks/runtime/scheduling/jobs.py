@@ -2,8 +2,6 @@
 feed's owner collects it without an outcome, usually because it has not started. A release uses up no attempt.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ ended, in one thread. A call that ends starts the next, in the thread that repor
 owner, which may be busy with its source of messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

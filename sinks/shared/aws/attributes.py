@@ -1,7 +1,5 @@
 """Turns a message's headers into attributes of SQS or SNS, of which a message can have ten."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from decimal import Decimal

@@ -4,8 +4,6 @@ A call is usually one request. It becomes several consecutive requests if its en
 if AWS refuses the whole request because of its content.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

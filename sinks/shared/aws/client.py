@@ -6,8 +6,6 @@ Calling `awscrt` directly would need less CPU time, but would bypass the user's 
 instrumentation. Revisit this if botocore gets a faster transport.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import sys

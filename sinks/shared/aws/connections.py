@@ -1,7 +1,5 @@
 """Limits the age of a boto3 client's connections. botocore would keep a busy connection even after a DNS change."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -5,8 +5,6 @@ Emulators accept much that AWS refuses, so this module enforces the limits. AWS 
 illegal character and silently replacing it, so none is sent.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -5,8 +5,6 @@ service models (botocore `sqs/2012-11-05/service-2.json` and `sns/2010-03-31/ser
 errors, and of botocore's own list of throttling errors (`botocore/retries/standard.py`).
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """The configuration keys that SQS and SNS share, and the botocore options that follow from them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The base class of the SQS and SNS sinks."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The adaptive limit of calls in flight."""
 
-from __future__ import annotations
-
 
 class ConcurrencyLimit:
     """The adaptive limit of one destination's calls in flight, from 1 to `maximum`. Throttling halves the limit. From

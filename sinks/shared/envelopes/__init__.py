@@ -2,8 +2,6 @@
 as text, so its bytes stay unchanged.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from sinks.base import Message

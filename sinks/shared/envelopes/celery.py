@@ -3,8 +3,6 @@
 These tasks are always JSON. `celery_client.py` has the tasks that may use another serializer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Checks that a Celery worker can read a task. A worker drops a task that it cannot read, or exits."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode

@@ -3,8 +3,6 @@
 Releases that do not know this format reject it, because their header `celery` allows no field `client`.
 """
 
-from __future__ import annotations
-
 import bz2
 import json
 import lzma

@@ -7,8 +7,6 @@ Sources: cloudevents/spec v1.0.2, `spec.md`, `formats/json-format.md`, `bindings
 `extensions/partitioning.md`, `extensions/distributed-tracing.md`.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Mapping

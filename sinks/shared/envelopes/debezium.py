@@ -7,8 +7,6 @@ it is, as by Debezium's `BinaryDataConverter`, or in base64 inside of JSON.
 Source: Debezium 3.6.1, `io.debezium.transforms.outbox.EventRouterDelegate`; the tests run it.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -3,8 +3,6 @@
 The input is the value as PostgreSQL's `to_jsonb` gives it. The tests compare each type with Debezium 3.6.1.
 """
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal

@@ -3,8 +3,6 @@
 Source: cloudevents/spec v1.0.2, `formats/json-format.md`.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

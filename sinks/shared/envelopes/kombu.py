@@ -1,7 +1,5 @@
 """The JSON document in which Celery's library kombu wraps a task for a broker without AMQP: Redis or SQS."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Turns a broker's record into a message: from our raw format, from a CloudEvent of any producer, or as it is."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """The interface between `PipelinedSink` and a broker's connection, and the batch state that the two share."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The event loop of one connection. It has its own thread, so that it answers heartbeats while the worker is idle."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import selectors

@@ -4,8 +4,6 @@ Sources: `bindings/nats-protocol-binding.md` of cloudevents/spec (1.0.3-wip), an
 CloudEvents SDK for Python, `cloudevents/core/bindings/rabbitmq.py`. Both name an attribute's header `ce-NAME`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 

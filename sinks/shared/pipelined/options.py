@@ -1,7 +1,5 @@
 """The configuration keys that both brokers have: the URL of the servers, and the files for TLS."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Mapping

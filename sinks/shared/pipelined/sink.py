@@ -8,8 +8,6 @@ AMQP transactions do not help, because they are not atomic. The header `Nats-Exp
 stream's sole publisher. Revisit this for the atomic batches of NATS.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from abc import abstractmethod

@@ -1,7 +1,5 @@
 """The answer to the second fact: what happens to a sent row."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Reads single expressions of an answer, and explains in the user's terms why PostgreSQL refuses one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final

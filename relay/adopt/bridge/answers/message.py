@@ -1,7 +1,5 @@
 """The answer to the third fact: what the consumer receives."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The answer to the first fact: which rows are sent."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from functools import partial

@@ -1,7 +1,5 @@
 """The answers of the form `--set NAME=VALUE`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the time zone of the poller's connection, and writes it into the comparisons that depend on it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rewrites the parts of an SQL condition that read the clock, or whose meaning depends on the session's time zone."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks that a condition selects the same rows in the relay, which connects in UTC, as in the table's poller."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Checks that the rows which the old poller has finished agree with the proposal."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

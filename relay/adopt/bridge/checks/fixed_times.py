@@ -1,7 +1,5 @@
 """Finds the constants with which a log shows `now()`. In a bridge, such a time would never advance."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Final

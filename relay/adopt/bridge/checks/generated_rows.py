@@ -1,7 +1,5 @@
 """Generates rows whose values lie around the limits that a condition may have. The same SQL gets the same rows."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

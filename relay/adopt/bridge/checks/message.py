@@ -1,7 +1,5 @@
 """Finds the parts of a row that a consumer would get in another form than from the old poller."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

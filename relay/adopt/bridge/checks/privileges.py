@@ -1,7 +1,5 @@
 """Finds what a relay's role needs for a bridge beyond the privileges on its table, which the setup grants."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import psycopg

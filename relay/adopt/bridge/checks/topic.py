@@ -1,7 +1,5 @@
 """Compares a proposal with the keys and tombstones in its topics. If a poller deletes its rows, only these remain."""
 
-from __future__ import annotations
-
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.inventory import sample
 from relay.adopt.planning.drafts.drafting import sends_bytes

@@ -1,7 +1,5 @@
 """Evaluates SQL on copies of a table's rows, in which values can be replaced, and with a simulated clock."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Checks that a row is really finished after `done`. The update is evaluated on copies, and never executed."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

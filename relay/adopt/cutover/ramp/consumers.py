@@ -1,7 +1,5 @@
 """The checks `consumers` and `failures`. They use the moved jobs' results if available, or else the broker's queues."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final

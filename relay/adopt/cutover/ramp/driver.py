@@ -1,7 +1,5 @@
 """Begins a ramp, and takes its steps. Each round starts from the stored state, so any process can resume the ramp."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext

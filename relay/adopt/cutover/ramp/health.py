@@ -1,7 +1,5 @@
 """A ramp's health checks: the relays, their backlog, the consumers, and `verify`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Follows the jobs in a cut-over's ledger until the sink's `Tracker` reports them as finished."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence

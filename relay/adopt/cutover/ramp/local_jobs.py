@@ -1,7 +1,5 @@
 """The results of a local sink's jobs. A job is delivered when it succeeds, so unfinished jobs are in the outbox."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

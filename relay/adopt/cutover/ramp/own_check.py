@@ -4,8 +4,6 @@ The commands are never stored. They may contain secrets, and write access to the
 commands on this host.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Every change of share adds a row to that log. So a ramp is in control exactly as
 Times are seconds since 1970 by the database's clock. The field names are stored as JSON keys.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads the definition of a custom table from the system catalog."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from dataclasses import dataclass

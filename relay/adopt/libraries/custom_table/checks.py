@@ -1,7 +1,5 @@
 """Validates the settings of a custom table against the database, and explains each problem."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -7,8 +7,6 @@ A delay changes a value that the application has written. Jobs are therefore del
 shows nothing else that depends on the column.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, LiteralString, NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the rows for which an expression fails. One such row would fail every statement that reads it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import replace

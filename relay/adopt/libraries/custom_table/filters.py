@@ -1,7 +1,5 @@
 """Separates the conditions that filter an adoption's rows from those that only track whether a row was sent."""
 
-from __future__ import annotations
-
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import Definition
 from relay.adopt.libraries.custom_table.options import Expression, TableOptions, columns_of

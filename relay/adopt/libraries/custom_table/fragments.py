@@ -3,8 +3,6 @@
 In every fragment, the alias `t` is the job's row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, LiteralString

@@ -1,7 +1,5 @@
 """Names the indexes that a custom table lacks, without which every poll would read finished rows or sort a backlog."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Recognizes a column that holds only the number of a large object, as JPA's `@Lob` writes it."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

@@ -4,8 +4,6 @@ They are ordinary SQL expressions, so that earlier releases accept them and deri
 text, because configuration files contain it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Self
 

@@ -1,7 +1,5 @@
 """The settings of `[adopt.NAME]` for a custom table."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal, Self, TypeGuard

@@ -1,7 +1,5 @@
 """Writes the settings of a custom table as the SQL that a person would write."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from psycopg.sql import Literal

@@ -1,7 +1,5 @@
 """Warns about a `message_id` setting whose values can collide with those of another database."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the columns of a custom table whose values do not reach the consumers of a sink."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

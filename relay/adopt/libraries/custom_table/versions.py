@@ -3,8 +3,6 @@
 Such a claim does not look at the job's state. It fails for a moved job only if the move has changed the version too.
 """
 
-from __future__ import annotations
-
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import Column, Definition
 from relay.adopt.libraries.custom_table.checks import NUMBERS

@@ -3,8 +3,6 @@
 All names are in lower case without separators, so `run_at` also stands for `runAt`. The likelier name comes first.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the columns of a custom table that come closest to the order in which its rows were written."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final, NamedTuple

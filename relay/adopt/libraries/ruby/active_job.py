@@ -4,8 +4,6 @@ Sidekiq gets that hash as it is, in its own wrapper, as Rails' adapter for Sidek
 with the same job id, arguments (GlobalID, keywords, serialized objects), executions, locale, time zone and priority.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ Statements get these placeholders:
     between that column and timestamptz. It is empty if the column has a time zone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import ClassVar, Final, NamedTuple
 

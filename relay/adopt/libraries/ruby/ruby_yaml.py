@@ -5,8 +5,6 @@ which differ from PyYAML's. A Ruby symbol, date or object raises `Unreadable`, b
 run it with altered arguments.
 """
 
-from __future__ import annotations
-
 import base64
 import calendar
 import re

@@ -1,7 +1,5 @@
 """Drafts the settings for a job's attempt count and attempt limit."""
 
-from __future__ import annotations
-
 import re
 
 from psycopg.sql import Composable

@@ -1,7 +1,5 @@
 """Drafts the settings for a job's contents: its id, kind, payload and headers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

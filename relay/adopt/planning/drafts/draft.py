@@ -7,8 +7,6 @@ A setting is a *guess* if another interpretation is likely, and neither the cata
 guesses get a question, so that users do not learn to ignore the questions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from re import Pattern
 from typing import Any, Final

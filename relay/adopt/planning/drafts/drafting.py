@@ -1,7 +1,5 @@
 """Runs the parts of a draft in order. A cut-over's plan and a bridge share this inference."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Adapts a draft to Sidekiq or Celery, whose jobs have arguments and options, but no message headers."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from relay.adopt.jobs import Parsed

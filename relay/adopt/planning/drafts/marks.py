@@ -1,7 +1,5 @@
 """Finds the column that marks finished rows by its values, if no name gives it away."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final, NamedTuple

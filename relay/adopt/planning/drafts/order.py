@@ -1,7 +1,5 @@
 """Drafts the order in which jobs move."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Drafts the settings and questions for an outbox, whose rows go to a broker instead of being run by workers."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Drafts the time zone of a table's `timestamp without time zone` columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from relay.adopt.inventory.sample import condition

@@ -5,8 +5,6 @@ or in *markers*. A marker is a column such as `published_at` or `is_failed`, whi
 step marks the columns that it recognizes as used, so the order of the steps matters.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

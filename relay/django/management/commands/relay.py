@@ -1,7 +1,5 @@
 """`manage.py relay …`: any relay command, with the database of `settings.DATABASES`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from argparse import REMAINDER, ArgumentParser
