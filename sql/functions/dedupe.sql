@@ -140,7 +140,7 @@ comment on function relay.is_due is 'Whether a message is ready, or waits only f
 -- The caller must know that the message `id` is waiting. The later messages are visible, so it is sent after their writers' commits.
 --
 -- Jobs with on_duplicate take turns, and a writer above READ COMMITTED cannot merge them. They would pile up faster than they run. So with
--- `are_jobs`, the newest of those that are due stands in for the others.
+-- `are_jobs`, those that are due are deleted too, except for the newest one that the message `id` cannot stand in for.
 create or replace function relay.drop_later_duplicates(sink text, dedupe_key text, kind text, id bigint, are_jobs boolean) returns boolean
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -159,11 +159,18 @@ begin
   -- Check for claims before locking any row too, so that no settle has to wait.
   v_free := relay.unclaimed(v_later, false);
   v_free := relay.unclaimed(array(select o.ctid from relay.outbox o where o.ctid = any(v_free) for update skip locked), false);
-  v_dropped := array_remove(v_free, (select o.ctid from relay.outbox o
-                                      where o.ctid = any(v_free) and o.on_duplicate <> 'drop'
-                                        and not relay.is_too_late(o.run_at, o.expires_at)
-                                      order by o.created_at desc, o.id desc
-                                      limit 1));
+  v_dropped := v_free;
+  if are_jobs then
+    v_dropped := array_remove(v_free, (
+      select o.ctid from relay.outbox o
+       where o.ctid = any(v_free) and o.on_duplicate <> 'drop' and not relay.is_too_late(o.run_at, o.expires_at)
+         and (o.on_duplicate <> 'keep'
+              or (select not relay.may_merge(e, o) from relay.outbox e
+                   where e.sink = sink and e.dedupe_key = dedupe_key and relay.dedupe_position(e.on_duplicate, e.id) in (0, id)
+                     and e.id = id) is not false)
+       order by o.created_at desc, o.id desc
+       limit 1));
+  end if;
   perform relay.withdraw(v_dropped);
   delete from relay.outbox o where o.ctid = any(v_dropped);
   return cardinality(v_free) = cardinality(v_later);

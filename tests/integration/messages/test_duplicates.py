@@ -59,8 +59,8 @@ def test_a_change_during_a_job_gets_one_more_run_after_it(outbox, fields):
     assert len(ids(outbox, "done")) == 3
 
 
-@pytest.mark.parametrize("rule", ["keep", "replace"])
-def test_jobs_that_their_writers_could_not_merge_do_not_pile_up(outbox, rule):
+@pytest.mark.parametrize(("rule", "expected"), [("keep", [0]), ("replace", [0, 4])])
+def test_jobs_that_their_writers_could_not_merge_do_not_pile_up(outbox, rule, expected):
     configure(outbox, concurrency=4)
     with outbox.relay():
         wait_until(lambda: outbox.count("sinks -> 'jobs' ? 'destination'", table="relays"))
@@ -68,8 +68,8 @@ def test_jobs_that_their_writers_could_not_merge_do_not_pile_up(outbox, rule):
             for _ in range(5):
                 enqueue(conn, "Work", [{}], dedupe_key="42", on_duplicate=rule)
         outbox.wait_until_empty()
-    first, last = ids(outbox, "done")
-    assert last == first + 4
+    done = ids(outbox, "done")
+    assert [id - done[0] for id in done] == expected
 
 
 @only_unordered
@@ -114,6 +114,25 @@ def test_a_message_that_is_claimed_before_the_commit_does_not_count(desk, level,
         desk.settle(claim)
     assert not is_drained(desk.database, ["main"])
     assert sent(desk) == [1, 2]
+
+
+@only_unordered
+def test_a_message_that_is_younger_than_the_transaction_may_be_claimed_too(desk):
+    with connect(desk.sink.url) as conn:
+        conn.execute("select")
+        write(desk, 1)
+        enqueue(conn, "Reindex", 2, dedupe_key="42")
+        desk.settle(desk.claim())
+    assert sent(desk) == [1, 2]
+
+
+def test_no_claim_comes_between_the_drop_and_the_commit(desk):
+    write(desk, 1, key="k")
+    with connect(desk.sink.url) as conn:
+        enqueue(conn, "Reindex", 2, dedupe_key="42", key="k")
+        conn.execute("set constraints all immediate")
+        assert desk.queue.claim(10) is None
+    assert sent(desk) == [1]
 
 
 @every_level
