@@ -26,6 +26,7 @@ from sqlalchemy.ext import asyncio as sa_asyncio
 from relay import enqueue, enqueue_many, publish, publish_many
 from relay.database.migrations import migrations, script
 from relay.errors import NoTransaction, UsageError
+from relay.jobs import job
 from tests.harness.notifications import IDLE
 from tests.harness.orm_writers import django_database
 from tests.servers.postgres import migrate, new_cluster, new_database
@@ -197,6 +198,13 @@ def test_djangos_test_case(relay_database_url: str) -> None:
                 assert enqueue("default", "job", [], dedupe_key="d") is not None
             assert self.count() == 1
 
+        def test_another_database_refuses_a_job_as_in_production(self) -> None:
+            noop = job(kind="noop")(lambda: None)
+            noop.delay()
+            with django.db.transaction.atomic("billing"), pytest.raises(UsageError):
+                noop.delay()
+            assert self.count() == 1
+
         def count(self) -> int:
             with django.db.connection.cursor() as cursor:
                 cursor.execute("select count(*) from relay.outbox")
@@ -206,7 +214,7 @@ def test_djangos_test_case(relay_database_url: str) -> None:
     with django_database(relay_database_url, "default"), django_database(relay_database_url, "billing"):
         result = unittest.TestResult()
         unittest.defaultTestLoader.loadTestsFromTestCase(Tests).run(result)
-    assert (result.testsRun, result.errors, result.failures) == (2, [], [])
+    assert (result.testsRun, result.errors, result.failures) == (3, [], [])
     assert kinds(relay_database_url) == []
 
 

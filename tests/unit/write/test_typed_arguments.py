@@ -297,6 +297,13 @@ def test_json_that_no_annotation_contradicts_arrives_as_it_is(annotation):
     assert through(echo(annotation), ["a/../b"]) == ["a/../b"]
 
 
+def test_a_fraction_that_a_float_would_lose_is_no_int():
+    message = Message.build("any", [])
+    message.data = b"[9007199254740992.5]"
+    with pytest.raises(JobFailure):
+        echo("int").handle(message)
+
+
 def test_an_object_that_an_earlier_release_has_written_unchecked_arrives():
     message = Message.build("any", {"value": ["1", 1.5]}, headers={"relay.typed": "value"})
     assert echo("Point").handle(message) == Point(Decimal(1), 1.5)
