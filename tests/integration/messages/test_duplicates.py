@@ -1,6 +1,5 @@
 """By default, a message is dropped only for an earlier one of its kind that is sent after the writer's commit."""
 
-import json
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +11,7 @@ import pytest
 from relay import enqueue
 from relay.process.drain import is_drained
 from relay.testing import Outbox
+from tests.harness.duplicates import connect, sent, write
 from tests.harness.local_sinks import configure, ids, wait_for
 from tests.integration.messages.conftest import fail, only_ordered, only_unordered
 from tests.servers.base import wait_until
@@ -19,24 +19,6 @@ from tests.servers.base import wait_until
 LEVELS = ("READ_COMMITTED", "REPEATABLE_READ", "SERIALIZABLE")
 every_level = pytest.mark.parametrize("level", LEVELS)
 HOUR = timedelta(hours=1)
-
-
-def connect(url, level="READ_COMMITTED"):
-    conn = psycopg.connect(url, options="-c statement_timeout=40s")
-    conn.isolation_level = psycopg.IsolationLevel[level]
-    return conn
-
-
-def write(desk, value, level="READ_COMMITTED", kind="Reindex", **fields):
-    with connect(desk.sink.url, level) as conn:
-        return enqueue(conn, kind, value, **{"dedupe_key": "42", **fields}) is not None
-
-
-def sent(desk):
-    desk.flow()
-    desk.sink.pass_time()
-    desk.flow()
-    return [json.loads(message.payload) for message in desk.sink.log]
 
 
 @pytest.mark.parametrize("fields", [{}, {"on_duplicate": "keep"}], ids=["default", "keep"])

@@ -4,8 +4,8 @@ import signal
 
 import pytest
 
+from tests.harness.duplicates import sent, write
 from tests.integration.messages.conftest import fail, only_unordered
-from tests.integration.messages.test_duplicates import sent, write
 from tests.servers.base import wait_until
 from tests.servers.kafka import new_cluster
 
