@@ -62,12 +62,12 @@ update relay.outbox
 -- Allow claims again, unless another process has set another number of shards or a message is in a wrong shard. A table rewrite
 -- (VACUUM FULL, pg_repack) or a manual update can move a row into pages that were already done, so this checks the whole table in
 -- one snapshot. A stuck key that still has parked messages stays until its retry time. Returns whether resharding ended, and
--- whether messages must be moved again.
+-- whether messages must be moved again. A message without a key may be in any shard: a replacement stays in that of the replaced message.
 with target_sink as (
   select s.shards from relay.sinks s where s.name = %(sink)s and s.resharding and s.shards = %(shards)s
 ), misplaced as (
   select exists (select from relay.outbox o cross join target_sink
-                  where o.sink = %(sink)s
+                  where o.sink = %(sink)s and (o.key is not null or o.shard >= target_sink.shards)
                     and o.shard <> relay.shard_of(o.key, o.message_id, target_sink.shards))
       or exists (select from relay.dead d cross join target_sink
                   where d.sink = %(sink)s

@@ -1,8 +1,12 @@
 """In an ordered sink, a transaction that changes a message without a key delays no other message."""
 
+from contextlib import closing
+
 import pytest
 
+from relay.admin import reshard
 from relay.claims import queue, watermarks
+from relay.database.connection import Database
 
 
 @pytest.fixture
@@ -53,3 +57,18 @@ def test_a_replacement_keeps_its_place_in_a_backlog(sink):
     sink.insert(None, dedupe_key="d", on_duplicate="replace", kind="new")
     sink.drain()
     assert [message.kind for message in sink.log] == ["new", "other"]
+
+
+def test_replacements_do_not_keep_a_reshard_from_ending(sink):
+    def replace_all():
+        for number in range(10):
+            sink.insert(None, dedupe_key=str(number), on_duplicate="replace")
+
+    replace_all()
+    with closing(Database(sink.url)) as database:
+        reshard.begin(database, "main", 16, on_notice=print)
+        list(reshard.move(database, "main"))
+        replace_all()
+        assert reshard.finish(database, "main", 16)
+    sink.drain()
+    assert len(sink.log) == 10
