@@ -250,6 +250,10 @@ begin
   v_is_ordered := v_message.has_key and exists (select from relay.sinks s where s.name = sink and s.shards > 0);
   perform from relay.outbox o where o.ctid = v_message.place for update skip locked;
   if not found then
+    if not v_is_ordered then
+      -- The message stays ready, so relay.take_shards must tell the worker to keep its watermarks below it.
+      perform set_config('relay.has_skipped', 'on', true);
+    end if;
     return v_is_ordered;
   end if;
   select relay.dedupe_state(o) into v_state from relay.outbox o where o.ctid = v_message.place;

@@ -1,5 +1,6 @@
 """In an ordered sink, a transaction that changes a message without a key delays no other message."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -7,6 +8,8 @@ import pytest
 from relay.admin import reshard
 from relay.claims import queue, watermarks
 from relay.database.connection import Database
+from tests.harness.functions import rewrite
+from tests.servers.base import wait_until
 
 
 @pytest.fixture
@@ -72,3 +75,24 @@ def test_replacements_do_not_keep_a_reshard_from_ending(sink):
         assert reshard.finish(database, "main", 16)
     sink.drain()
     assert len(sink.log) == 10
+
+
+def test_a_message_that_is_locked_in_the_middle_of_a_claim_is_not_forgotten(sink):
+    rewrite(
+        sink.url, "may_claim", ("  v_is_ordered := ", "  perform pg_advisory_xact_lock_shared(1); v_is_ordered := ")
+    )
+    worker = sink.worker()
+    locked = sink.insert(None, dedupe_key="d")
+    sink.insert(None, dedupe_key="d", on_duplicate="debounce", run_at="2999-01-01", max_wait="1 day")
+    later = sink.insert(None)
+    worker.shared.watermarks.advance(worker.database)
+    assert worker.shared.watermarks.snapshot.commit_horizon >= later[0]
+    waiting = "select pid from pg_stat_activity where wait_event = 'advisory' and datname = current_database()"
+    with ThreadPoolExecutor(1) as pool, sink.transaction() as writer:
+        with sink.transaction() as pause:
+            pause.execute("select pg_advisory_xact_lock(1)")
+            batch = pool.submit(sink.round, worker)
+            wait_until(lambda: sink.sql(waiting))
+            writer.execute("select from relay.outbox where id = any(%s) for update", [locked])
+        assert batch.result() == later
+    assert sink.round(worker) == locked
