@@ -7,6 +7,7 @@ has only read stops counting when its caller commits another one, because later 
 
 import gc
 import sys
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import islice
 from traceback import walk_stack
@@ -34,7 +35,8 @@ def open_transactions() -> list[Any]:
     """Return the caller's sessions and connections, on any database, whose transaction counts.
 
     A session that earlier work has abandoned stays open until the garbage collector finds it, and a task that joined
-    it would be lost. A collection is slow, so it is skipped for a call that is known to be made inside a transaction.
+    it would be lost. A collection is slow, so it is skipped for a call that has been made inside a transaction before.
+    If that call is later made outside one, its task can still join an abandoned session.
     """
     conns = _counting_transactions()
     if not conns or _site(conns) in _sites_in_transactions:
@@ -65,7 +67,7 @@ def _counting_transactions() -> list[Any]:
     sessions = list(filter(_session_counts, sessions))
     # A session may run inside a connection's transaction. The two are then one transaction.
     for session in [*sessions]:
-        outer_conns = [bind for bind in _binds_of(session) if bind in connections]
+        outer_conns = [conn for conn in connections if conn in _binds_of(session)]
         if outer_conns and getattr(session, "join_transaction_mode", None) == "create_savepoint":
             connections = [conn for conn in connections if conn not in outer_conns]
         elif outer_conns:
@@ -125,10 +127,15 @@ def _session_counts(session: Any) -> bool:
         return False
     if not (_is_explicit(session) or _has_written(session)):
         return False
-    binds = [*_connections(session)] or _binds_of(session)
-    if binds and all(map(_is_autocommit, binds)):
+    if _all_binds(session, _is_autocommit):
         return False
-    return _has_written(session) or not (binds and all(map(_is_read_only, binds)))
+    return _has_written(session) or not _all_binds(session, _is_read_only)
+
+
+def _all_binds(session: Any, holds: Callable[[Any], bool]) -> bool:
+    """Return whether a session has binds, and `holds` for all. Once it has connected, only its connections count."""
+    results = map(holds, _connections(session) or _binds_of(session))
+    return next(results, False) and all(results)
 
 
 def _is_explicit(session: Any) -> bool:
@@ -175,10 +182,11 @@ def _is_read_only(bind: Any) -> bool:
     return False
 
 
-def _binds_of(session: Any) -> list[Any]:
-    """Return the engines and connections that a session uses or may use, beginning with its default."""
-    binds = [_default_bind(session), *_connections(session), *_binds(session).values(), *_pending_binds(session)]
-    return [bind for bind in binds if bind is not None]
+def _binds_of(session: Any) -> Iterator[Any]:
+    """Yield the engines and connections that a session uses or may use, beginning with its default."""
+    yield from filter(None, [_default_bind(session), *_connections(session), *_binds(session).values()])
+    # These come last, because finding them inspects every changed object, and a loop may send a task for each.
+    yield from filter(None, _pending_binds(session))
 
 
 def bind_on(conn: Any, database: Any) -> Any:

@@ -29,7 +29,7 @@ class SessionTasks(Tasks):
     def __init__(self, session: Any) -> None:
         super().__init__(session)
         self.outbox_bind: Any = None
-        """The session's bind on `outbox_database`, if known. It need not be the session's default bind."""
+        """The current transaction's bind on `outbox_database`, if known. It need not be the session's default bind."""
         self._tasks: list[tuple[Send, Any]] = []
         """Each unwritten task, with its transaction or savepoint."""
         self._ended = self.committed = False
@@ -198,6 +198,7 @@ class SessionTasks(Tasks):
             self._changed = False
             self._ended = True
             self._connections = []
+            self.outbox_bind = None
             self._end("dropped")
             self._drop_or_send(dropped=changed)
 

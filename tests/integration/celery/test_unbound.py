@@ -5,6 +5,7 @@ import gc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
+from unittest.mock import Mock
 
 import greenlet
 import pytest
@@ -317,10 +318,14 @@ def test_the_outbox_is_not_on_the_default_engine_of_flask(add, engine, written):
         with db.session.begin():
             db.session.query(ShopOrder).all()
             add.delay("after a read")
+        with bind(db.session):
+            db.session.add(ShopOrder())
+            add.delay("bound")
+            db.session.commit()
         db.session.remove()
         for own_engine in db.engines.values():
             own_engine.dispose()
-    assert written() == ["commit", "after a read"]
+    assert written() == ["commit", "after a read", "bound"]
 
 
 def test_a_session_with_binds_sends_tasks_in_consecutive_transactions(add, engine, written):
@@ -330,3 +335,14 @@ def test_a_session_with_binds_sends_tasks_in_consecutive_transactions(add, engin
             add.delay(number)
             session.commit()
     assert written() == [0, 1, 2]
+
+
+def test_a_task_for_each_changed_object_does_not_inspect_all_the_others(add, engine, monkeypatch):
+    with orm.Session(engine) as session:
+        session.add_all(Order() for _ in range(100))
+        session.commit()
+        for order in session.query(Order).all():
+            order.id += 100
+        monkeypatch.setattr(session, "is_modified", is_modified := Mock(wraps=session.is_modified))
+        add.delay(1)
+        assert is_modified.call_count < 100
