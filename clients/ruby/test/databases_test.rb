@@ -62,6 +62,20 @@ class DatabasesTest < OutboxTest
     assert_equal [["ShipJob"], []], both
   end
 
+  def test_transaction_on_a_replica_has_nothing_to_escape
+    ActiveRecord::Base.connected_to(role: :reading) { Order.transaction { PlainWorker.perform_async } }
+
+    assert_equal [["PlainWorker"], []], both
+  end
+
+  def test_reading_role_does_not_hide_the_transaction_of_an_unlisted_database
+    LegacyRecord.transaction do
+      ActiveRecord::Base.connected_to(role: :reading) do
+        assert_raises(OutboxRelay::UsageError) { PlainWorker.perform_async }
+      end
+    end
+  end
+
   def test_thread_gives_its_connection_back
     kept = Thread.new { OutboxRelay.publish("a", {}) && ApplicationRecord.connection_pool.active_connection? }.value
 

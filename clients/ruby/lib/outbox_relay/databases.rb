@@ -61,7 +61,7 @@ module OutboxRelay
         pools = current.map { |model| pool_of(model) unless model.current_preventing_writes }
         return yield pools if pools.all? && pools.none? { |pool| pool.db_config.replica? }
 
-        ActiveRecord::Base.connected_to(role: writing_role, prevent_writes: false) { yield writing_pools }
+        as_writer { yield writing_pools }
       end
 
       # Whether the application has opened a transaction that a message would be written in.
@@ -72,7 +72,7 @@ module OutboxRelay
       def refuse_other_transaction
         return if Thread.current[:outbox_relay_database]
 
-        other = Transactions.open_pool
+        other = with_writes { Transactions.open_pools.find { |pool| !pool.db_config.replica? } }
         return if other.nil? || in_transaction?
 
         raise UsageError, "this message would survive a rollback of the database #{other.db_config.name.inspect}: " \
@@ -102,6 +102,11 @@ module OutboxRelay
       private
 
       def writing_role = (ActiveRecord.respond_to?(:writing_role) ? ActiveRecord : ActiveRecord::Base).writing_role
+
+      def as_writer(&) = ActiveRecord::Base.connected_to(role: writing_role, prevent_writes: false, &)
+
+      # A transaction of a role that only reads has nothing to roll back.
+      def with_writes(&) = ActiveRecord::Base.current_preventing_writes ? as_writer(&) : yield
 
       def writing_pools = current.map { |model| pool_of(model) || model.connection_pool }
 

@@ -29,10 +29,10 @@ module OutboxRelay
       # are open, but not joinable.
       def joinable?(pool) = current(pool)&.joinable? && !status?(pool, :PQTRANS_INERROR)
 
-      # The pool of any database in which the application has opened a transaction, even without an outbox, or nil.
-      def open_pool
+      # The pools of all databases in which the application has opened a transaction, even those without an outbox.
+      def open_pools
         pools = ActiveRecord::Base.connection_handler.connection_pool_list(ActiveRecord::Base.current_role)
-        pools.find { |pool| joinable?(pool) }
+        pools.select { |pool| joinable?(pool) }
       end
 
       # Whether there is a transaction of any kind that an insert can join, also one from a plain BEGIN.
