@@ -60,7 +60,7 @@ def deliver(app, database_url, redis_url, redis_client):
         module = installation.run("python", ["-c", WRITE], cwd=app, check=True, **env).stdout.strip()
         assert Path(module).is_relative_to(installation.bin.parent)
         installation.run("relay", ["run", "--drain"], cwd=app, check=True, **env)
-        found = [(entry["key"], entry["payload"]) for entry in entries(redis_client, "order.created")]
+        found = [(entry["key"], entry["payload"]) for entry in entries(redis_client, "events")]
         assert found == [(b"42", b'{"id":42}')]
 
     return run
