@@ -204,8 +204,10 @@ def test_each_message_is_delivered_dead_or_refused(
     relay_database_url: str, request: pytest.FixtureRequest, sink: str, order: str
 ) -> None:
     keys, arrived = request.getfixturevalue(sink)
+    # A message that follows a dead one of its key shows that the sink has survived.
+    ordering = {"order": "key", "after_dead": "skip"} if order == "key" else {"order": "none"}
     with ExitStack() as stack:
-        served = stack.enter_context(Served(relay_database_url, {"main": {**keys, "order": order}}))
+        served = stack.enter_context(Served(relay_database_url, {"main": keys | ordering}))
         taken, neighbours, refused = write(relay_database_url, HOSTILE)
         assert refused == REFUSED
         served.work([id for id, row in taken.items() if not row.stays] + list(neighbours))

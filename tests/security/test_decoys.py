@@ -200,7 +200,8 @@ def drive(outbox: Outbox, url: str, order: str) -> None:
         return done.stdout
 
     database = {"url": url}
-    outbox.configure({"main": {"order": order, "max_attempts": 2}, "other": {}}, database=database, applied=False)
+    main = {"order": order, "max_attempts": 2} | ({"after_dead": "skip"} if order == "key" else {})
+    outbox.configure({"main": main, "other": {}}, database=database, applied=False)
     command("migrate")
     command("apply")
     outbox.broker.script(kinds={"bad": "retry", "worse": "reject"})
