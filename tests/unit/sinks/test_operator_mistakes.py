@@ -141,8 +141,9 @@ def test_a_failing_token_callback_is_an_outage_with_its_cause(callback, reason, 
 
 @pytest.mark.parametrize("connect", [KafkaClient, lambda options: Admin(options).wait(Deadline(1, never))])
 def test_a_certificate_that_has_gone_is_an_outage(tmp_path, connect):
+    tls = {"security.protocol": "SSL", "ssl.ca.location": str(tmp_path / "gone.pem")}
     with pytest.raises(SinkUnavailable, match=r"ssl\.ca\.location"):
-        connect({"security.protocol": "SSL", "ssl.ca.location": str(tmp_path / "gone.pem")})
+        connect(tls | {"queue.buffering.max.kbytes": 1024})
 
 
 def takes_two(order, customer):
