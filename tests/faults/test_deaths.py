@@ -30,7 +30,9 @@ ORDERS = pytest.mark.parametrize("order", ["none", "key"])
 
 @contextmanager
 def served(url: str, order: str, **keys: Any) -> Iterator[Served]:
-    with Served(url, {"main": {"type": "memory", "order": order, "shards": 1, **keys}}) as here:
+    # The messages behind a dead one show that the sink goes on.
+    sink = {"type": "memory", "order": order, "shards": 1, "after_dead": "skip"}
+    with Served(url, {"main": sink | keys}) as here:
         yield here
 
 
