@@ -76,8 +76,9 @@ def _forget() -> Iterator[None]:
 
 @pytest.mark.parametrize("order", ["none", "key"])
 def test_each_message_of_a_batch_is_delivered_dead_or_refused(relay_database_url: str, order: str) -> None:
+    sink = {"type": "memory", "order": order, "after_dead": "skip"}
     with ExitStack() as stack:
-        served = stack.enter_context(Served(relay_database_url, {"main": {"type": "memory", "order": order}}))
+        served = stack.enter_context(Served(relay_database_url, {"main": sink}))
         conn = stack.enter_context(psycopg.connect(relay_database_url, autocommit=True))
 
         @settings(
