@@ -62,6 +62,7 @@ create table relay.sinks (
   history          interval check (history > '0'),
   fair_by          text,
   service          text,
+  converting       boolean not null default false,
   check ((paused_at is null) = (paused_reason is null))
 );
 comment on table relay.sinks is 'The configured sinks, written by "relay apply".';
@@ -78,6 +79,7 @@ comment on column relay.sinks.awaits_consumers is 'True: a hand-over from this s
 comment on column relay.sinks.history is 'The minimum time for which delivered messages are kept. Null if the sink keeps no history.';
 comment on column relay.sinks.fair_by is 'Template for the group of a new message, such as {header.tenant}; null = no groups.';
 comment on column relay.sinks.service is 'The service that owns the sink and its routes. Null for the files that name no service.';
+comment on column relay.sinks.converting is 'True: it is resharding because it has become ordered, and any relay may finish that.';
 
 create table relay.routes (
   kind       text not null check (kind <> ''),

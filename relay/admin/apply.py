@@ -16,22 +16,21 @@ from psycopg import Connection
 from relay.admin import audit, schedules
 from relay.admin.apply_plan import Difference, difference, replaced_since_s, stored_digest
 from relay.admin.consent import NO_CONSENT, Consent, Query, check_consent
-from relay.admin.conversion import converting
 from relay.admin.scope import Scope
 from relay.basics.statements import statement
 from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.database.pages import page_ranges
 from relay.database.scans import query_by_scan
 from relay.database.schema import set_identities
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
+from relay.maintenance.conversions import convert, converting_sinks
 from relay.maintenance.rerouting import route_again
 from relay.runtime.terminal import counted
 from sinks.basics.patterns import like
 
 BATCH_MESSAGES = 1000
-SCAN_PAGES = 500
-"""Table pages (4 MB) that one statement searches for scheduled messages without a route."""
 DRAIN_POLL_S = 0.5
 ISOLATE_TIMEOUT_S = 5.0
 """Seconds that a batch may spend finding the messages that an open transaction blocks, so as to route the others.
@@ -151,7 +150,7 @@ def apply(
     """Make the service's sinks, routes and schedules match `settings`, in one transaction. Return the changes.
 
     It also begins the sink switches that the new routes need, and writes to the audit log. If a sink becomes ordered,
-    its messages are then moved to their shards.
+    its messages are then moved to their shards. That also finishes the work of an interrupted apply.
 
     Args:
         on_notice: called with a line for the operator while a lock is not granted.
@@ -168,14 +167,17 @@ def apply(
         RelayError: something that is not in `may_remove` would be removed; nothing was changed.
     """
     changes = difference(database.query, settings, keep_history=keep_history)
-    if not changes:
-        return changes
-    # Check without locks first: counting may be slow, and a refusal should not make writers wait.
-    check_consent(database.query, changes, consent)
-    check_no_stranded_messages(database.query, changes)
-    work = partial(_apply, database, settings, may_remove, keep_history, unless_replaced, consent)
-    with converting(database, changes.newly_ordered, on_notice):
-        return retry_for_locks(work, database, on_notice)
+    if changes:
+        # Check without locks first: counting may be slow, and a refusal should not make writers wait.
+        check_consent(database.query, changes, consent)
+        check_no_stranded_messages(database.query, changes)
+        work = partial(_apply, database, settings, may_remove, keep_history, unless_replaced, consent)
+        changes = retry_for_locks(work, database, on_notice)
+    for sink in converting_sinks(database):
+        if sink in settings.sinks:
+            set_identities(database)
+            convert(database, sink)
+    return changes
 
 
 def add_missing(database: Database, settings: Settings, sinks: Collection[str], on_notice: NoticeCallback) -> None:
@@ -256,9 +258,7 @@ def reroute(database: Database) -> Iterator[int]:
         )
         yield route_again(database, [(ctid, deduped) for ctid, deduped, _ in rows], seconds=ISOLATE_TIMEOUT_S)
         after_id = rows[-1][2] if rows else None
-    table_pages = database.query(statement("admin/reshard/pages"), {"table": "relay.outbox"})[0][0]
-    for first_page in range(0, table_pages, SCAN_PAGES):
-        page_range = {"first": f"({first_page},0)", "past": f"({first_page + SCAN_PAGES},0)"}
+    for page_range in page_ranges(database, "relay.outbox"):
         scheduled = database.query(statement("admin/rerouting/unrouted_scheduled"), page_range)
         for start in range(0, len(scheduled), BATCH_MESSAGES):
             yield route_again(database, scheduled[start : start + BATCH_MESSAGES], seconds=ISOLATE_TIMEOUT_S)
@@ -352,7 +352,7 @@ def check_no_stranded_messages(query: Query, changes: Difference) -> None:
 
 
 def _write(conn: Connection[Any], changes: Difference) -> None:
-    """Write the sinks, routes and adoptions of `changes`, and begin its sink switches.
+    """Write the sinks, routes and adoptions of `changes`, and begin its conversions and sink switches.
 
     Statements without rows are skipped, because each one recompiles the routes.
     """
@@ -368,6 +368,8 @@ def _write(conn: Connection[Any], changes: Difference) -> None:
         if rows:
             columns = {column: [getattr(row, column) for row in rows] for column in rows[0]._fields}
             conn.execute(statement(f"admin/{name}"), columns)
+    if changes.newly_ordered:
+        conn.execute(statement("maintenance/conversions/begin"), {"sinks": changes.newly_ordered})
     for switch in changes.switches:
         patterns = {"old_kinds": [*map(like, switch.old_kinds)], "new_kinds": [*map(like, switch.new_kinds)]}
         conn.execute(

@@ -116,9 +116,9 @@ class Difference:
         return [(old, new) for old, new in self.sinks if old and retention_s(old) > retention_s(new)]
 
     @property
-    def newly_ordered(self) -> list[SinkRow]:
-        """The new rows of the sinks that were unordered, and become ordered."""
-        return [new for old, new in self.sinks if old and new and new.shards and not old.shards]
+    def newly_ordered(self) -> list[str]:
+        """The names of the sinks that were unordered, and become ordered."""
+        return [new.name for old, new in self.sinks if old and new and new.shards and not old.shards]
 
     @property
     def replaced(self) -> list[RouteRow]:

@@ -17,6 +17,7 @@ from relay.admin import audit
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.database.pages import PAGES, page_count, page_ranges
 from relay.database.scans import query_by_scan
 from relay.database.schema import set_identities
 from relay.errors import ActionRequired
@@ -24,8 +25,6 @@ from relay.maintenance.claim_reaper import reap
 from relay.runtime.terminal import counted
 from relay.runtime.timers import Interval
 
-PAGES = 500
-"""The number of PostgreSQL table pages that one statement of `move` reads."""
 MESSAGES = 5000
 """The maximum number of parked messages that one statement releases when a sink becomes unordered."""
 POLL_INTERVAL_S = 0.1
@@ -106,7 +105,7 @@ def _open_transactions(database: Database, sink: str, writers: bool) -> dict[str
 
 def pages(database: Database) -> int:
     """Return the number of PostgreSQL pages in the outbox and in `relay.dead`, all of which `move` reads."""
-    return sum(_pages(database, table) for table in TABLES)
+    return sum(page_count(database, table) for table in TABLES)
 
 
 def move(database: Database, sink: str) -> Iterator[tuple[int, int]]:
@@ -135,16 +134,6 @@ def finish(database: Database, sink: str, shards: int) -> bool:
     if not ended and not misplaced:
         raise ActionRequired(f'sink "{sink}" is being resharded by somebody else, or was: see relay status')
     return bool(ended)
-
-
-def page_ranges(database: Database, table: str) -> Iterator[dict[str, str]]:
-    """Yield the parameters `first` and `past` for each range of `PAGES` pages that the table has now."""
-    for first_page in range(0, _pages(database, table), PAGES):
-        yield {"first": f"({first_page},0)", "past": f"({first_page + PAGES},0)"}
-
-
-def _pages(database: Database, table: str) -> int:
-    return int(database.query(statement("admin/reshard/pages"), {"table": table})[0][0])
 
 
 class _Waiter:

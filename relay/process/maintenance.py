@@ -10,6 +10,7 @@ from relay.claims.outcomes import describe_own_error
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable, RelayError
 from relay.maintenance.claim_reaper import Reaper
+from relay.maintenance.conversions import Conversions
 from relay.maintenance.destinations import DestinationProbes
 from relay.maintenance.expiry import Expiry
 from relay.maintenance.floors import Floors
@@ -109,6 +110,7 @@ class Maintenance:
             # This job runs before the workers start, because a settle needs today's partition.
             HistoryRetention(database),
             Supervision(database, supervisor, registrar, poll),
+            Conversions(database),
             SinkSwitches(database),
             HoldRelease(database),
             Expiry(database, context.metrics, supervisor.is_in_database, floors),

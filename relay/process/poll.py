@@ -16,7 +16,7 @@ from relay.process.supervisor import KnownSink
 from relay.process.watches import Watches
 
 POLLED_JOBS = frozenset(
-    {"replica_identity", "handovers", "holds", "expiry", "withdrawals", "reaper", "stalled_sessions"}
+    {"replica_identity", "handovers", "conversions", "holds", "expiry", "withdrawals", "reaper", "stalled_sessions"}
 )
 """The names of the jobs that the poll asks about."""
 

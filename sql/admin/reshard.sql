@@ -1,9 +1,10 @@
 -- `relay reshard`: change the number of a sink's shards while writers continue.
 
 -- name: begin
--- Stop the sink's claims. The update also regenerates relay.route() for the new number of shards.
+-- Stop the sink's claims. The update also regenerates relay.route() for the new number of shards. It takes over an unfinished conversion,
+-- so that no relay ends the halt.
 update relay.sinks s
-   set shards = %(shards)s, resharding = true
+   set shards = %(shards)s, resharding = true, converting = false
   from (select name, shards from relay.sinks where name = %(sink)s for update) old
  where s.name = old.name
 returning old.shards
@@ -19,9 +20,6 @@ select virtualtransaction, pid
  where locktype = 'advisory' and granted and objsubid = 2
    and database = (select oid from pg_database where datname = current_database())
    and classid::bigint = hashtext('relay shard of ' || %(sink)s)::bigint & 4294967295
-
--- name: pages
-select pg_relation_size(%(table)s::regclass) / current_setting('block_size')::bigint
 
 -- name: move_messages
 -- Move the messages in a range of table pages to their new shards. Writers that add rows meanwhile already use the new number.

@@ -1,4 +1,4 @@
--- Support for statements that must read a whole backlog. Run by relay/database/scans.py.
+-- Support for statements that must read a whole backlog. Run by relay/database/scans.py and pages.py.
 
 -- name: begin
 -- The planner settings for such a scan. A plain index scan would visit a heap page once for each of its rows, whereas sequential and bitmap
@@ -10,3 +10,6 @@ select set_config('enable_indexscan',
        set_config('work_mem', '32MB', true)
   from pg_class
  where oid = 'relay.outbox'::regclass
+
+-- name: pages
+select pg_relation_size(%(table)s::regclass) / current_setting('block_size')::bigint

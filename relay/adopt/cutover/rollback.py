@@ -27,6 +27,7 @@ from relay.database.bisection import bisect_batch
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.database.pages import page_ranges
 from relay.errors import NAME_SERVICES_FIRST, RUN_SETUP, ActionRequired, RelayError
 
 JOBS_PER_RESTORE: Final = 1000
@@ -76,8 +77,8 @@ def restore_waiting(
         while result.back > previous_count:
             previous_count = result.back
             result.refused.clear()
-            for first_page in range(0, reshard.pages(database), reshard.PAGES):
-                pages = {**params, "first": f"({first_page},0)", "past": f"({first_page + reshard.PAGES},0)"}
+            for page_range in page_ranges(database, "relay.outbox"):
+                pages = {**params, **page_range}
                 work = partial(_restore_pages, database, adoption, pages, version)
                 restored_count, refused = retry_for_locks(work, database, on_notice, schema=adoption.adapter.table[0])
                 result.refused += refused

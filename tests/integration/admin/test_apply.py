@@ -313,7 +313,7 @@ def test_scheduled_messages_are_read_a_few_pages_at_a_time(
         "select case when g > 500 then 'late' else 'unknown' end, '{}', now() + '1h' from generate_series(1, 1500) g"
     )
     conn.execute("insert into relay.routes (kind, sink) values ('late', 'emails')")
-    monkeypatch.setattr(apply, "SCAN_PAGES", 2)
+    monkeypatch.setattr("relay.database.pages.PAGES", 2)
     with closing(Database(relay.url, timeout=30, name="test")) as database:
         query, result_sizes = database.query, []
 

@@ -78,9 +78,8 @@ BOUNDS = {
     "relay.claims.priority.overtaking.MAX_SCAN_ROWS": 500,
     "relay.claims.priority.overtaking.MAX_EXTRA_PER_SHARD": 100,
     "relay.admin.messages.BATCH_MESSAGES": 100,
-    "relay.admin.apply.SCAN_PAGES": 20,
     "relay.admin.erase_search.STEP_ROWS": 500,
-    "relay.admin.reshard.PAGES": 20,
+    "relay.database.pages.PAGES": 20,
 }
 """The limits of one statement's work, lowered so that the smaller outbox reaches them too."""
 

@@ -1,16 +1,21 @@
 """A sink that the database has without order: relays serve it so, until `relay apply` converts it."""
 
 import json
+import os
+import subprocess
+import sys
 from contextlib import closing
 from functools import partial
 
+import psycopg
 import pytest
 
-from relay.admin import conversion
+from relay.admin import reshard
 from relay.admin.apply import apply
 from relay.claims.row_queue import RowQueue
 from relay.config.load import load
 from relay.database.connection import Database
+from relay.maintenance import conversions
 from sinks.base import Reject, Retry
 from tests.harness.facts import Facts
 from tests.harness.ordered import ordered_sink
@@ -62,7 +67,7 @@ def unordered(relay_database_url):
     sink.close()
 
 
-def convert(sink, on_notice=print):
+def convert(sink):
     environment = {
         "RELAY_DATABASE_URL": sink.url,
         "RELAY_SINKS": json.dumps({"main": {"type": "memory", "order": "key", "shards": 4}}),
@@ -71,7 +76,7 @@ def convert(sink, on_notice=print):
     settings = load(None, environment)
     sink.settings = settings.sinks["main"]
     with closing(Database(sink.url)) as database:
-        apply(database, settings, on_notice=on_notice)
+        apply(database, settings)
 
 
 def test_pending_retrying_scheduled_and_dead_messages_are_converted(unordered):
@@ -95,22 +100,6 @@ def test_pending_retrying_scheduled_and_dead_messages_are_converted(unordered):
     assert sorted(message.id for message in sink.log) == retrying + scheduled + pending + later
 
 
-def test_nothing_is_claimed_until_the_messages_have_moved(unordered, monkeypatch):
-    sink, old_worker = unordered
-    sink.insert(*KEYS)
-    move = conversion._move
-    claims = []
-
-    def write_and_claim_first(*arguments, **keywords):
-        sink.insert(*KEYS)
-        claims.extend([sink.worker().claim(100), old_worker.claim(100)])
-        move(*arguments, **keywords)
-
-    monkeypatch.setattr(conversion, "_move", write_and_claim_first)
-    convert(sink)
-    assert claims == [None, None]
-
-
 @pytest.mark.parametrize("is_delivered", [True, False])
 def test_a_batch_that_is_being_sent_is_neither_repeated_nor_stranded(unordered, is_delivered):
     sink, old_worker = unordered
@@ -127,17 +116,85 @@ def test_a_batch_that_is_being_sent_is_neither_repeated_nor_stranded(unordered, 
     assert sorted(message.id for message in sink.log) == ids
 
 
-def test_an_interrupted_conversion_does_not_halt_the_sink(unordered, monkeypatch):
+@pytest.fixture
+def interrupted(unordered, monkeypatch):
+    """A sink whose `relay apply` has ended before it moved a message, with the ids of those messages."""
     sink, _ = unordered
     ids = sink.insert(*KEYS)
-    notices = []
 
     def interrupt(*_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(conversion, "page_ranges", interrupt)
-    with pytest.raises(KeyboardInterrupt):
-        convert(sink, notices.append)
-    assert notices == [Facts("relay reshard main 4")]
+    with monkeypatch.context() as patch:
+        patch.setattr(conversions, "page_ranges", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            convert(sink)
+    return sink, ids
+
+
+def test_nothing_is_claimed_until_the_next_apply_has_moved_the_messages(unordered, interrupted):
+    (_, old_worker), (sink, ids) = unordered, interrupted
+    later = sink.insert(*KEYS)
+    assert [sink.worker().claim(100), old_worker.claim(100)] == [None, None]
+    convert(sink)
     sink.drain()
-    assert sorted(message.id for message in sink.log) == ids
+    assert [sink.keys(key=key) for key in KEYS] == [list(pair) for pair in zip(ids, later, strict=True)]
+
+
+def run_job(job, times=20):
+    for _ in range(times):
+        job.run()
+
+
+def test_a_conversion_waits_for_a_locked_message(interrupted):
+    sink, _ = interrupted
+    with closing(Database(sink.url)) as database:
+        job = conversions.Conversions(database)
+        with sink.transaction() as writer:
+            writer.execute(f"select from relay.outbox where {MISPLACED} limit 1 for update")
+            run_job(job)
+            assert (sink.count("outbox", MISPLACED), sink.count("sinks", "resharding")) == (1, 1)
+        run_job(job)
+    assert (sink.count("outbox", MISPLACED), sink.count("sinks", "resharding or converting")) == (0, 0)
+
+
+@pytest.mark.parametrize("steps", range(6))
+def test_a_relay_does_not_end_the_halt_of_a_reshard_that_has_taken_over(interrupted, steps):
+    sink, _ = interrupted
+    with closing(Database(sink.url)) as database:
+        job = conversions.Conversions(database)
+        run_job(job, steps)
+        reshard.begin(database, "main", 8, on_notice=print)
+        run_job(job)
+    assert sink.count("sinks", "resharding") == 1
+
+
+def test_an_apply_does_not_end_the_halt_of_an_unfinished_reshard(unordered):
+    sink, _ = unordered
+    with closing(Database(sink.url)) as database:
+        reshard.begin(database, "main", 0, on_notice=print)
+    convert(sink)
+    assert sink.count("sinks", "resharding and not converting") == 1
+
+
+def test_a_relay_finishes_the_conversion_of_a_killed_apply(outbox, redis_url, redis_client):
+    stream = {"type": "redis-stream", "url": redis_url}
+    outbox.configure({"main": {**stream, "order": "none"}})
+    outbox.configure({"main": stream}, applied=False)
+    write = (
+        "insert into relay.outbox (kind, key, payload) "
+        "select 'made', n %% 20, to_json(n) from generate_series(%s::integer, %s::integer) n"
+    )
+    outbox.sql(write, 0, 1999)
+    with psycopg.connect(outbox.url) as holder:
+        holder.execute("select from relay.outbox for update")  # The command cannot move these messages.
+        argv = [sys.executable, "-m", "relay", "apply"]
+        with subprocess.Popen(argv, env={**os.environ, **outbox.environment}, cwd=outbox.folder) as command:
+            wait_until(lambda: outbox.sql("select shards from relay.sinks") == [(64,)])
+            command.kill()
+    outbox.sql(write, 2000, 3999)
+    with outbox.relay():
+        outbox.wait_until_empty()
+    numbers = [int(fields[b"payload"]) for _, fields in redis_client.xrange("main")]
+    for key in range(20):
+        assert [number for number in numbers if number % 20 == key] == list(range(key, 4000, 20))

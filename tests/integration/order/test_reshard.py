@@ -177,7 +177,7 @@ def test_it_waits_for_live_claims_and_reaps_dead_ones(ordered: MakeSink) -> None
 
 @pytest.mark.parametrize("after", ["begin", "wait", "one step", "all steps"])
 def test_interrupted_anywhere_it_is_run_again(ordered: MakeSink, after: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reshard, "PAGES", 1)
+    monkeypatch.setattr("relay.database.pages.PAGES", 1)
     sink = ordered(shards=2)
     keys = [f"key-{number % 50}" for number in range(500)]
     sink.insert(*keys)
@@ -327,7 +327,7 @@ def test_a_table_that_is_rewritten_half_way_is_gone_through_again(
     ordered: MakeSink, rewrite: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The same goes for whatever moves rows: pg_repack, pg_squeeze, a restore of a part, a hand-made update."""
-    monkeypatch.setattr(reshard, "PAGES", 14)
+    monkeypatch.setattr("relay.database.pages.PAGES", 14)
     sink = ordered(shards=8)
     filler = sink.insert(*["filler"] * 1500)
     sink.insert(*[f"key-{number % 50}" for number in range(1500)])
