@@ -64,7 +64,6 @@ class _Caller:
     def __init__(self, runner: object) -> None:
         self.runner = ref(runner)
         self.transactions: WeakSet[Transaction] = WeakSet()
-        self.latest: Transaction | None = None
 
 
 _caller: Final[ContextVar[_Caller | None]] = ContextVar("outbox_caller", default=None)
@@ -101,12 +100,6 @@ def used() -> list[Any]:
     conns = [(transaction.conn(), transaction) for transaction in caller.transactions]
     # The notes on an earlier transaction live on while something refers to its connection.
     return [conn for conn, transaction in conns if conn is not None and transaction_of(conn) is transaction]
-
-
-def is_latest(conn: Any) -> bool:
-    """Return whether the caller has used no other transaction since that of this session or connection."""
-    caller = _current_caller()
-    return caller is not None and caller.latest is transaction_of(conn)
 
 
 def transaction_of(conn: Any) -> Transaction:
@@ -158,7 +151,6 @@ def _note_use(transaction: Transaction) -> None:
     if (caller := _current_caller()) is None:
         caller = _Caller(_runner())
         _caller.set(caller)
-    caller.latest = transaction.of_session or transaction
     caller.transactions.add(transaction)
     if transaction.of_session:
         caller.transactions.add(transaction.of_session)

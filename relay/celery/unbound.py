@@ -9,13 +9,11 @@ import gc
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import islice
-from traceback import walk_stack
 from typing import Any, Final
 
 from relay.basics.private_api import private_api
 from relay.basics.statements import statement
-from relay.celery import tracking
+from relay.celery import references, tracking
 from relay.celery.databases import is_alias
 from relay.celery.joined import is_at_work
 from relay.celery.pool import in_pool
@@ -25,37 +23,23 @@ from relay.errors import UsageError
 from relay.write.sessions import _binds, _connections, _default_bind, _pending_binds
 
 _THIS_HOST: Final = ("localhost", "127.0.0.1", "::1")
-_SITE_FRAMES: Final = 8
-"""The frames that identify a call. The innermost may be those of a helper or a tracer, which all calls share."""
-_sites_in_transactions: Final[set[object]] = set()
-"""The results of `_site` whose transactions have survived a garbage collection."""
 
 
 def open_transactions() -> list[Any]:
     """Return the caller's sessions and connections, on any database, whose transaction counts.
 
     A session that earlier work has abandoned stays open until the garbage collector finds it, and a task that joined
-    it would be lost. A collection is slow, so it is skipped for a call that has been made inside a transaction before.
-    If that call is later made outside one, its task can still join an abandoned session.
+    it would be lost. A collection is slow, so it is skipped if the application is seen to refer to all of them.
     """
     conns = _counting_transactions()
-    if not conns or _site(conns) in _sites_in_transactions:
+    if all(map(references.is_in_known_place, conns)):
         return conns
     del conns
     gc.collect()
-    if conns := _counting_transactions():
-        _sites_in_transactions.add(_site(conns))
+    conns = _counting_transactions()
+    for conn in conns:
+        references.remember_place(conn)
     return conns
-
-
-def _site(conns: list[Any]) -> object:
-    """Return a key for the application's call, and for how it relates to these transactions."""
-    places = (
-        (frame.f_code.co_filename, line)
-        for frame, line in walk_stack(sys._getframe())
-        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("relay", "celery")
-    )
-    return *islice(places, _SITE_FRAMES), len(conns), any(map(tracking.is_latest, conns))
 
 
 def _counting_transactions() -> list[Any]:

@@ -2,9 +2,12 @@
 
 import asyncio
 import gc
+import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import greenlet
@@ -272,6 +275,54 @@ def test_no_later_request_joins_what_a_failed_one_has_abandoned(add, engine, wri
         with suppress(KeyError):
             request(number)
     assert written() == [0, 1, 3, 5, 7]
+
+
+CURRENT_SESSION = ContextVar("session")
+THREADS_DATA = threading.local()
+SCOPED = orm.scoped_session(orm.sessionmaker())
+SESSIONS_BY_THREAD = {}
+KEEPERS = {
+    "local": lambda session: session,
+    "attribute": lambda session: SimpleNamespace(state=SimpleNamespace(db=session)),
+    "context": lambda session: CURRENT_SESSION.set(session) and None,
+    "thread": lambda session: setattr(THREADS_DATA, "session", session),
+    "scoped": SCOPED.registry.set,
+    "global": lambda session: SESSIONS_BY_THREAD.update({threading.get_ident(): session}),
+}
+"""Each stores a request's session in place of the last one, and returns what the request has in a local variable."""
+
+
+def handle(add, engine, keep, number, *, writes=True, fails=False):
+    """Handle a request as an application does that closes no session."""
+    session = orm.Session(engine)
+    if writes:
+        session.execute(sa.insert(Order))
+    session, _variable = weakref.proxy(session), keep(session)
+    if fails:
+        try:
+            raise KeyError
+        except KeyError as error:
+            _cycle = error  # Its traceback keeps this frame's variables until the next collection.
+        return
+    add.delay(number)
+    if writes:
+        session.commit()
+
+
+@pytest.mark.parametrize("keep", KEEPERS.values(), ids=KEEPERS)
+def test_a_call_that_has_joined_sessions_joins_no_abandoned_one(add, engine, written, without_automatic_gc, keep):
+    for number, options in enumerate(2 * [{}, {"fails": True}, {"writes": False}]):
+        handle(add, engine, keep, number, **options)
+    assert written() == [0, 2, 3, 5]
+
+
+@pytest.mark.parametrize("keep", KEEPERS.values(), ids=KEEPERS)
+def test_only_the_first_request_pays_for_a_collection(add, engine, written, monkeypatch, keep):
+    handle(add, engine, keep, 0)
+    monkeypatch.setattr(gc, "collect", collect := Mock())
+    for number in 1, 2:
+        handle(add, engine, keep, number)
+    assert (written(), collect.call_count) == ([0, 1, 2], 0)
 
 
 @pytest.mark.parametrize(
