@@ -140,7 +140,10 @@ comment on function relay.is_due is 'Whether a message is ready, or waits only f
 -- The caller must know that the message `id` is waiting. The later messages are visible, so it is sent after their writers' commits.
 --
 -- Jobs with on_duplicate take turns, and a writer above READ COMMITTED cannot merge them. They would pile up faster than they run. So with
--- `are_jobs`, those that are due are deleted too, except for the newest one that the message `id` cannot stand in for.
+-- `are_jobs`, those that are due are deleted too, except for the newest one that the message `id` cannot stand in for. A job with 'keep'
+-- displaces no job with newer content, so those two classes each have their own newest one.
+--
+-- The limit keeps a claim within its timeout. Beyond it, a duplicate is sent after all.
 create or replace function relay.drop_later_duplicates(sink text, dedupe_key text, kind text, id bigint, are_jobs boolean) returns boolean
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -149,7 +152,8 @@ declare
   v_later constant tid[] := array(
     select o.ctid from relay.outbox o
      where o.sink = sink and o.dedupe_key = dedupe_key and o.kind = kind and o.id > id
-       and (coalesce(o.on_duplicate, 'drop') = 'drop' or are_jobs and relay.is_due(o)));
+       and (coalesce(o.on_duplicate, 'drop') = 'drop' or are_jobs and relay.is_due(o))
+     limit 100000);
   v_free tid[];
   v_dropped tid[];
 begin
@@ -161,15 +165,14 @@ begin
   v_free := relay.unclaimed(array(select o.ctid from relay.outbox o where o.ctid = any(v_free) for update skip locked), false);
   v_dropped := v_free;
   if are_jobs then
-    v_dropped := array_remove(v_free, (
-      select o.ctid from relay.outbox o
+    v_dropped := array(select unnest(v_free) except (
+      select distinct on (o.on_duplicate = 'keep') o.ctid from relay.outbox o
        where o.ctid = any(v_free) and o.on_duplicate <> 'drop' and not relay.is_too_late(o.run_at, o.expires_at)
          and (o.on_duplicate <> 'keep'
               or (select not relay.may_merge(e, o) from relay.outbox e
                    where e.sink = sink and e.dedupe_key = dedupe_key and relay.dedupe_position(e.on_duplicate, e.id) in (0, id)
                      and e.id = id) is not false)
-       order by o.created_at desc, o.id desc
-       limit 1));
+       order by o.on_duplicate = 'keep', o.created_at desc, o.id desc));
   end if;
   perform relay.withdraw(v_dropped);
   delete from relay.outbox o where o.ctid = any(v_dropped);
@@ -286,10 +289,12 @@ begin
 
   -- Taking turns is slow, so messages with on_duplicate do it only if they run as jobs.
   if not v_must_wait and (v_message.is_default or v_is_job) then
-    -- An earlier message goes first, unless its writer has scheduled it for later.
+    -- An earlier message goes first, unless its writer has scheduled it for later. A later one counts only if it is claimed, and testing that
+    -- first avoids a call for each of them.
     v_must_wait := exists (
       select from relay.outbox o
        where o.sink = sink and o.dedupe_key = dedupe_key and o.kind = v_message.kind and o.id <> id
+         and (o.id < id or o.id in (select unnest(c.ids) from relay.claims c where c.sink = sink))
          and case relay.dedupe_state(o) when 'claimed' then true when 'expired' then false
                   else o.id < id and (o.run_at is null or num_nonnulls(o.due_at, o.last_error) > 0) end);
   end if;

@@ -12,6 +12,7 @@ from relay import enqueue
 from relay.process.drain import is_drained
 from relay.testing import Outbox
 from tests.harness.duplicates import connect, sent, write
+from tests.harness.functions import rewrite
 from tests.harness.local_sinks import configure, ids, wait_for
 from tests.integration.messages.conftest import fail, only_ordered, only_unordered
 from tests.servers.base import wait_until
@@ -41,14 +42,21 @@ def test_a_change_during_a_job_gets_one_more_run_after_it(outbox, fields):
     assert len(ids(outbox, "done")) == 3
 
 
-@pytest.mark.parametrize(("rule", "expected"), [("keep", [0]), ("replace", [0, 4])])
-def test_jobs_that_their_writers_could_not_merge_do_not_pile_up(outbox, rule, expected):
+KEEP, REPLACE = {"on_duplicate": "keep"}, {"on_duplicate": "replace"}
+
+
+@pytest.mark.parametrize(
+    ("jobs", "expected"),
+    [(5 * [KEEP], [0]), (5 * [REPLACE], [0, 4]), ([KEEP | {"expires_at": HOUR}, REPLACE, KEEP], [0, 1])],
+    ids=["keep", "replace", "mixed"],
+)
+def test_jobs_that_their_writers_could_not_merge_do_not_pile_up(outbox, jobs, expected):
     configure(outbox, concurrency=4)
     with outbox.relay():
         wait_until(lambda: outbox.count("sinks -> 'jobs' ? 'destination'", table="relays"))
         with connect(outbox.url, "REPEATABLE_READ") as conn:
-            for _ in range(5):
-                enqueue(conn, "Work", [{}], dedupe_key="42", on_duplicate=rule)
+            for options in jobs:
+                enqueue(conn, "Work", [{}], dedupe_key="42", **options)
         outbox.wait_until_empty()
     done = ids(outbox, "done")
     assert [id - done[0] for id in done] == expected
@@ -64,6 +72,21 @@ def test_a_claim_reads_the_messages_of_a_dedupe_key_only_once(desk):
         conn.execute("select relay.may_claim(sink, dedupe_key, id) from relay.outbox")
         [(rows_read,)] = conn.execute("select idx_tup_fetch from pg_stat_xact_all_tables where relname = 'outbox'")
     assert rows_read < 500 * 20
+
+
+@only_unordered
+def test_a_claim_does_bounded_work_for_a_heap_of_duplicates(desk):
+    rewrite(desk.sink.url, "drop_later_duplicates", ("limit 100000", "limit 20"))
+    write(desk, 0)
+    for number in range(1, 100):
+        write(desk, number, "REPEATABLE_READ")
+    assert desk.sink.count() == 100
+    with connect(desk.sink.url) as conn:
+        conn.execute("set track_functions = 'all'")
+        conn.execute("select relay.may_claim(sink, dedupe_key, id) from relay.outbox where on_duplicate is null")
+        [(checks,)] = conn.execute("select calls from pg_stat_xact_user_functions where funcname = 'is_claimed'")
+    assert (desk.sink.count(), checks < 10) == (80, True)
+    assert sent(desk) == [0]
 
 
 @every_level
