@@ -133,6 +133,14 @@ class SidekiqClientTest < OutboxTest
       assert_equal [["ShipJob"], []], [kinds, in_redis("critical")]
     end
 
+    def test_transactional_push_also_waits_under_the_reading_role
+      enqueue = proc { ActiveRecord::Base.connected_to(role: :reading) { AwareWorker.perform_async } }
+      rolled_back(LegacyRecord, &enqueue)
+      LegacyRecord.transaction { enqueue.call.then { assert_empty kinds } }
+
+      assert_equal [AwareWorker.name], kinds
+    end
+
     def test_transactional_push_does_not_defer_the_write
       rolled_back do
         AwareWorker.perform_async

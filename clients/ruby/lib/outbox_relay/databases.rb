@@ -64,6 +64,9 @@ module OutboxRelay
         as_writer { yield writing_pools }
       end
 
+      # The pool of any database, listed or not, with a transaction that a rollback could undo. Otherwise nil.
+      def open_pool = with_writes { Transactions.open_pools.find { |pool| !pool.db_config.replica? } }
+
       # Whether the application has opened a transaction that a message would be written in.
       def in_transaction? = with_pools { |pools| pools.any? { |pool| Transactions.joinable?(pool) } }
 
@@ -72,7 +75,7 @@ module OutboxRelay
       def refuse_other_transaction
         return if Thread.current[:outbox_relay_database]
 
-        other = with_writes { Transactions.open_pools.find { |pool| !pool.db_config.replica? } }
+        other = open_pool
         return if other.nil? || in_transaction?
 
         raise UsageError, "this message would survive a rollback of the database #{other.db_config.name.inspect}: " \

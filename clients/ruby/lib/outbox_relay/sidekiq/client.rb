@@ -125,7 +125,7 @@ module OutboxRelay
         item = SidekiqClient.with_job_options(item)
         if SidekiqClient.outbox?(item)
           client = PrivateParts.read("sidekiq", self, :@redis_client)
-          return client.push(item) if Databases.in_transaction? || Transactions.open_pools.none?
+          return client.push(item) if Databases.in_transaction? || !Databases.open_pool
 
           # The job waits for a database without an outbox, and the adapter's batch has ended by then.
           item[OPTION] = SidekiqClient.options_of(item).fetch(OPTION, true)
