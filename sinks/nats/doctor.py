@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.nats.connection import NatsConnection, Refused
-from sinks.nats.losses import discards_unread
+from sinks.nats.losses import discards_oldest, discards_unread, size_limits
 from sinks.nats.streams import stream_info, streams_of
 from sinks.nats.subjects import matches
 from sinks.quantities import about_duration, about_size
@@ -147,17 +147,15 @@ def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> 
             ["nats", "stream", "edit", config["name"], f"--dupe-window={max(min_window, 120):.0f}s"]
         )
         yield DUPLICATE_WINDOW.found(what, edit_command)
-    limits = {"messages": config["max_msgs"], "bytes": config["max_bytes"]}
-    limits = {name: limit for name, limit in limits.items() if limit > 0}
     if config.get("no_ack") or config.get("sealed"):
         yield REFUSES.found(f"{stream} {'is sealed' if config.get('sealed') else 'has no_ack'}", command)
-    elif config["discard"] == "new" and any(state[name] >= limit for name, limit in limits.items()):
+    elif config["discard"] == "new" and any(state[name] >= limit for name, limit in size_limits(config).items()):
         yield REFUSES.found(f"{stream} is full", command)
     if config["retention"] == "interest" and not state["consumer_count"]:
         yield DROPS.found(f"{stream} has interest retention and no consumer", command)
     if config["storage"] == "memory":
         yield VOLATILE.found(f"{stream} is kept in memory", command)
-    if config["discard"] == "old" and limits and not backlog.has_window:
+    if discards_oldest(config) and not backlog.has_window:
         kind = DISCARDS if discards_unread(config) else VOLATILE
         yield kind.found(f"{stream} deletes its oldest messages when it is full, consumed or not", command)
     # The next two losses happen even with the discard policy "new", or with a window, which counts the whole stream.

@@ -130,10 +130,20 @@ class LossCheckingConnection(NatsConnection):
         return [subject or ">" for consumer in consumers for subject in filters_of(consumer)]
 
 
+def size_limits(config: Mapping[str, Any]) -> dict[str, int]:
+    """Return the size limits that a stream has, each by the name of the field in the stream's state that it limits."""
+    limits = {"messages": config["max_msgs"], "bytes": config["max_bytes"]}
+    return {name: limit for name, limit in limits.items() if limit > 0}
+
+
+def discards_oldest(config: Mapping[str, Any]) -> bool:
+    """Return whether a stream can be full, and then deletes its oldest messages."""
+    return config["discard"] == "old" and bool(size_limits(config))
+
+
 def discards_unread(config: Mapping[str, Any]) -> bool:
     """Return whether a stream stores only unread messages, and deletes the oldest when it is full."""
-    has_limit = config["max_msgs"] > 0 or config["max_bytes"] > 0
-    return bool(has_limit and config["discard"] == "old" and config["retention"] != "limits")
+    return discards_oldest(config) and config["retention"] != "limits"
 
 
 def _without_dropped(wave: Sequence[Publication], stream: LossyStream, transfer: Transfer) -> Sequence[Publication]:

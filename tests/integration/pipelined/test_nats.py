@@ -245,6 +245,23 @@ def test_messages_wait_while_a_work_queue_would_discard_unread_ones(nats, sink):
     assert (state["first_seq"], state["last_seq"]) == (1, 2)
 
 
+def test_a_sink_that_allows_loss_publishes_to_a_work_queue_that_discards(nats, sink):
+    name = nats.new_stream(retention="workqueue", max_msgs=2)
+    careless = sink(subject=f"{name}.a", allow_loss=True)
+    assert careless.send(batch([message(number) for number in (1, 2, 3)])) == [DELIVERED] * 3
+    assert codes(careless) == []
+    state = nats.api(f"STREAM.INFO.{name}")["state"]
+    assert (state["first_seq"], state["last_seq"]) == (2, 3)
+
+
+def test_a_relay_with_a_window_publishes_to_a_work_queue_that_discards(nats, running, write):
+    name = nats.new_stream(retention="workqueue", max_msgs=100)
+    with running(type="nats", url=nats.url(), subject=f"{name}.a", window={"depth": 30}) as relays:
+        write("a", "a", "a")
+        wait_until(relays.drained)
+    assert nats.api(f"STREAM.INFO.{name}")["state"]["messages"] == 3
+
+
 def test_an_interest_stream_s_filters_apply_after_its_transform(nats, sink):
     name = nats.new_stream(retention="interest", subject_transform={"src": ">", "dest": "stored.>"})
     config = {"durable_name": "c", "ack_policy": "explicit", "filter_subject": "stored.>"}
@@ -290,6 +307,8 @@ def test_a_limit_for_each_subject_deletes_unless_that_discards_new_messages_too(
         ({"storage": "memory"}, {}, ["nats_stream_may_lose"]),
         ({"max_msgs": 10}, {}, ["nats_stream_may_lose"]),
         ({"max_msgs": 10}, {"has_window": True}, []),
+        ({"max_bytes": 10**6, "retention": "workqueue"}, {}, ["nats_stream_discards"]),
+        ({"max_bytes": 10**6, "retention": "workqueue"}, {"has_window": True}, []),
         ({"max_msgs_per_subject": 1, "discard": "new"}, {"has_window": True}, ["nats_stream_may_lose"]),
         ({"max_msgs_per_subject": 1, "discard": "new", "discard_new_per_subject": True}, {}, []),
         ({"max_age": 3600 * 10**9, "retention": "workqueue"}, {}, ["nats_stream_may_lose"]),
