@@ -68,7 +68,9 @@ class ShardQueue(Queue):
         them, so that they can be free for the next choice by priority.
         """
         self._last_claim_at = 0.0
-        """The `time.monotonic()` of the last claim of the oldest messages; 0 if that claim must be repeated at once."""
+        """The `time.monotonic()` of the last claim of the oldest messages."""
+        self._must_repeat_claim = False
+        """True if that claim may have missed messages, so that the worker must not wait before the next one."""
         self._narrowed_claims: dict[UUID, list[_IdAndKey]] = {}
         """The messages of other workers' narrowed claims, by token."""
         self._narrowed_timer = Interval(NARROWED_INTERVAL_S)
@@ -78,7 +80,7 @@ class ShardQueue(Queue):
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         claim = super().claim(limit, token)
         if claim is None and self.refresh_narrowed_claims():
-            self._last_claim_at = 0.0
+            self._must_repeat_claim = True
         return claim
 
     def claim_hits(self, hits: Sequence[SearchHit], token: UUID) -> Claim | None:
@@ -99,7 +101,8 @@ class ShardQueue(Queue):
         return self._claim_of(result, token) if result.rows else None
 
     def until_recheck(self, since: float) -> float | None:
-        return None if self._last_claim_at > since else 0.0
+        has_seen_all = self._last_claim_at > since and not self._must_repeat_claim
+        return None if has_seen_all else 0.0
 
     def narrow(self, claims: Sequence[Claim]) -> None:
         rows = self._database.query(
@@ -172,6 +175,7 @@ class ShardQueue(Queue):
             self._share.recount()
             self._shards_per_claim = min(self._shards_per_claim, self._share.limit)
         self._last_claim_at = time.monotonic()
+        self._must_repeat_claim = False
         # Take the watermarks before the read. Later watermarks could cover commits that the read did not see.
         snapshot = self._watermarks.snapshot
         if delivered_claim is not None and delivered_claim.snapshot is not None:
@@ -194,7 +198,7 @@ class ShardQueue(Queue):
         )
         if result.is_void:
             # The repetition needs a new token, because another worker may have read what this claim contained.
-            self._last_claim_at = 0.0
+            self._must_repeat_claim = True
             return result
         has_left_shards = self._shards_per_claim < self._settings.shards and bool(shared_claims and result.rows)
         rows_by_shard = Counter([row.shard for row in result.rows])

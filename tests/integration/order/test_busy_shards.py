@@ -5,6 +5,7 @@ import time
 import pytest
 
 from relay.claims import shard_queue
+from relay.process.sleep import Sleep
 from sinks.base import Retry
 from tests.servers.base import wait_until
 
@@ -86,7 +87,9 @@ def test_a_crashed_relays_claim_without_keys_reserves_no_shard(sink):
     woken_at = time.monotonic()
     assert sink.round(worker) is None
     assert worker.until_recheck(woken_at) == 0
+    assert worker.until_recheck(Sleep().woken_at) == 0  # A worker that nothing has woken yet.
     assert sink.round(worker) == later
+    assert worker.until_recheck(woken_at) is None
     sink.expire_claims()
     sink.drain(worker)
     assert [message.id for message in sink.log] == later + claimed
