@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from pydantic import BeforeValidator, ValidationInfo, field_validator, model_validator
 
 from sinks.base import BadOption, SinkConfig
-from sinks.shared.aws.options import AwsOptions, partition_of, region_of
+from sinks.shared.aws.options import AwsOptions, check_order, partition_of, region_of
 from sinks.shared.envelopes.celery_client import ContentTypes
 from sinks.shared.envelopes.cloudevents import check_structured
 from sinks.shared.envelopes.kombu import CHOSEN_BY_TASK
@@ -141,10 +141,7 @@ def check_queue(config: SinkConfig[SqsOptions]) -> None:
     Template(text).check("queue", config.name, is_queue, QUEUE_FORMS)
     if expected := region_mismatch(config.options.queue.text, region_of(config)):
         raise BadOption("queue", expected)
-    # A placeholder at the end may supply the suffix.
-    may_be_fifo = config.options.queue.text.replace("{sink}", config.name).endswith((".fifo", "}"))
-    if config.ordered and not may_be_fifo:
-        raise BadOption("order", '"none", or a queue that ends in .fifo: a standard queue does not keep the order')
+    check_order(config, "queue", config.options.queue)
 
 
 @lru_cache(maxsize=4096)
