@@ -4,7 +4,8 @@ Both survive an interrupt, but must not overlap with the job's next attempt.
 The programs are found in /proc, so only on Linux. A job in a child process has a process group instead.
 
 A thread that waits for a program cannot be interrupted, so the relay ends the program first. The wait then raises an
-exception, because a job that ignores exit codes would go on as if the program had done its work.
+exception, because a job that ignores exit codes would go on as if the program had done its work. So does a read of the
+program's output, whose early end would look like a normal end of file.
 """
 
 import asyncio
@@ -124,21 +125,38 @@ PROGRAMS: Final[ContextVar[Programs | None]] = ContextVar("programs of the runni
 
 @cache
 def patch_subprocess_waits() -> None:
-    """Patch `Popen.wait` and `os.system` to call `Programs.raise_if_terminated`.
+    """Patch `Popen.wait`, `os.system` and the pipes of a job's `Popen` to call `Programs.raise_if_terminated`.
 
     All functions of `subprocess` wait through `Popen.wait`.
     """
     for owner, name in ((subprocess.Popen, "wait"), (os, "system")):
         setattr(owner, name, _wrap_wait(getattr(owner, name)))
+    subprocess.Popen.__init__ = _wrap_start(subprocess.Popen.__init__)  # type: ignore[method-assign]
 
 
-def _wrap_wait(wait: Callable[..., int]) -> Callable[..., int]:
+def _wrap_start(start: Callable[..., None]) -> Callable[..., None]:
+    @wraps(start)
+    def start_with_checked_pipes(program: subprocess.Popen[Any], /, *args: Any, **kwargs: Any) -> None:
+        start(program, *args, **kwargs)
+        if PROGRAMS.get() is None:
+            return
+        for pipe in filter(None, (program.stdout, program.stderr)):
+            # The layers for text and buffering read through these methods of the raw file.
+            binary = getattr(pipe, "buffer", pipe)
+            raw = getattr(binary, "raw", binary)
+            for name in ("read", "readall", "readinto"):
+                setattr(raw, name, _wrap_wait(getattr(raw, name)))
+
+    return start_with_checked_pipes
+
+
+def _wrap_wait[ResultT](wait: Callable[..., ResultT]) -> Callable[..., ResultT]:
     @wraps(wait)
-    def checked_wait(*args: Any, **kwargs: Any) -> int:
-        code = wait(*args, **kwargs)
+    def checked_wait(*args: Any, **kwargs: Any) -> ResultT:
+        result = wait(*args, **kwargs)
         if (programs := PROGRAMS.get()) is not None:
             programs.raise_if_terminated()
-        return code
+        return result
 
     return checked_wait
 

@@ -65,6 +65,16 @@ def test_a_job_whose_program_or_query_was_ended_rolls_back(outbox, executor):
     assert (entries(outbox), dead(outbox)) == ({}, dict.fromkeys(jobs, (1, "timed out after 1 s")))
 
 
+@in_processes_as_a_repeat
+def test_a_job_does_not_commit_the_partial_output_of_an_ended_program(outbox, executor):
+    calls = [*(("output", way) for way in ("lines", "unbuffered", "all", "copy")), ("output_in_a_helper",)]
+    open_ledger(outbox, executor=executor, timeout="1s", cleanup_timeout="3s", concurrency=len(calls))
+    jobs = [write(outbox, *call) for call in calls]
+    with outbox.relay():
+        outbox.wait_until_empty(timeout=90)
+    assert (entries(outbox), dead(outbox)) == ({}, dict.fromkeys(jobs, (1, "timed out after 1 s")))
+
+
 @both_executors
 def test_no_job_or_hook_inherits_half_a_transfer_or_waits_for_its_locks(outbox, executor):
     open_ledger(outbox, executor=executor, concurrency=1, on_error="tests.harness.ledger_jobs:on_error")

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import random
+import shutil
 import subprocess
 import time
 from contextlib import closing, suppress
@@ -117,6 +118,28 @@ def program(way="run"):
 @job
 async def program_in_a_helper():
     await asyncio.to_thread(program)
+
+
+@job
+def output(way="lines"):
+    """Enter a program's output, and commit without waiting for the program."""
+    options = {"text": True} if way == "lines" else {"bufsize": 0 if way == "unbuffered" else -1}
+    pipe = subprocess.Popen(["sh", "-c", "echo 1; exec sleep 600"], stdout=subprocess.PIPE, **options).stdout
+    with atomic():
+        if way == "copy":
+            with connection.cursor() as cursor, cursor.copy("copy entries (cents) from stdin") as copy:
+                shutil.copyfileobj(pipe, copy)
+        elif way == "all":
+            execute(entry(1))
+            pipe.read()
+        else:
+            for line in pipe:
+                execute(entry(int(line)))
+
+
+@job
+async def output_in_a_helper():
+    await asyncio.to_thread(output)
 
 
 @job
