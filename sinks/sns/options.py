@@ -5,8 +5,8 @@ from typing import Final
 
 from pydantic import field_validator
 
-from sinks.base import BadClient, SinkConfig
-from sinks.shared.aws.options import AwsOptions, check_order
+from sinks.base import BadClient, BadOption, SinkConfig
+from sinks.shared.aws.options import AwsOptions
 from sinks.template import Template
 
 TOPIC_FORM: Final = (
@@ -49,4 +49,7 @@ def check_topic(config: SinkConfig[SnsOptions]) -> None:
     region = options.location()["region_name"]
     if config.client.get("region_name", region) != region:
         raise BadClient({"region_name": f"the topic's region, {region}"})
-    check_order(config, "topic", options.topic)
+    if config.ordered and not options.topic.text.endswith(".fifo"):
+        raise BadOption("order", '"none", or a topic that ends in .fifo: a standard topic does not keep the order')
+    if config.ordered and not options.has_group_per_key:
+        raise BadOption("group", 'only {key} and {sink} with order = "key": SNS keeps the order within one group')

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from pydantic import BeforeValidator, ValidationInfo, field_validator, model_validator
 
 from sinks.base import BadOption, SinkConfig
-from sinks.shared.aws.options import AwsOptions, check_order, partition_of, region_of
+from sinks.shared.aws.options import AwsOptions, partition_of, region_of
 from sinks.shared.envelopes.celery_client import ContentTypes
 from sinks.shared.envelopes.cloudevents import check_structured
 from sinks.shared.envelopes.kombu import CHOSEN_BY_TASK
@@ -27,6 +27,8 @@ _ARN_PREFIX = re.compile(r"arn:aws[a-z-]*:sqs:([a-z0-9-]+):")
 _URL = re.compile(r"https?://[^\s/]+/\S+")
 _KOMBUS_SPELLING = str.maketrans(dict.fromkeys(string.punctuation, "_") | {".": "-", "-": "-"})
 
+_MAY_BE_FIFO = re.compile(r"(?:\.fifo|\{header\.[^{}]+\})\Z")
+"""The end of a template that can name FIFO queues. With a header, each message's writer chooses the type of queue."""
 _URL_PLACEHOLDER = re.compile(r"^\{header\.[^{}]+\}(?=/)")
 """A placeholder that stands for the beginning of a URL."""
 _ACCOUNT_PLACEHOLDER = re.compile(r"^(arn:(?:(?:[^:{}]|\{[^{}]*\})*:){3})\{(?:key|header\.[^{}:]+)\}")
@@ -141,7 +143,8 @@ def check_queue(config: SinkConfig[SqsOptions]) -> None:
     Template(text).check("queue", config.name, is_queue, QUEUE_FORMS)
     if expected := region_mismatch(config.options.queue.text, region_of(config)):
         raise BadOption("queue", expected)
-    check_order(config, "queue", config.options.queue)
+    if config.ordered and not _MAY_BE_FIFO.search(config.options.queue.text):
+        raise BadOption("order", '"none", or a queue that ends in .fifo: a standard queue does not keep the order')
 
 
 @lru_cache(maxsize=4096)

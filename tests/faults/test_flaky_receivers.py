@@ -29,11 +29,10 @@ def test_an_occasional_failure_pauses_nothing(outbox, receiver, sqs_stub, failur
     receiver.answer = lambda request: 502 if fails(request.body) else 204
     answer = Fault("InternalFailure", 500) if failure == "SQS 500" else Failures({0: ("InternalError", False)})
     sqs_stub.on_send = lambda call: answer if fails(*(entry["MessageBody"] for entry in call.entries)) else None
-    queue = "{header.queue:jobs}.fifo" if order == "key" else "{header.queue:jobs}"
     sink = (
         {"type": "http", "url": receiver.url}
         if failure == "HTTP 502"
-        else {"type": "sqs", "queue": queue, "client": sqs_stub.client}
+        else {"type": "sqs", "queue": "{header.queue:jobs}", "client": sqs_stub.client}
     )
     outbox.configure({"main": sink}, order=order, **PATIENT)
     write(outbox, 1500)

@@ -101,12 +101,6 @@ def sqs(sqs_stub: SqsStub) -> tuple[dict[str, Any], Arrived]:
 
 
 @pytest.fixture
-def sqs_fifo(sqs: tuple[dict[str, Any], Arrived]) -> tuple[dict[str, Any], Arrived]:
-    keys, arrived = sqs
-    return keys | {"queue": keys["queue"] + ".fifo"}, arrived
-
-
-@pytest.fixture
 def http(receiver: Receiver) -> tuple[dict[str, Any], Arrived]:
     keys = {"type": "http", "url": receiver.url + "/{kind}?key={key:}", "headers": {"X-Key": "{key:}"}}
     return keys, lambda: {request.headers["Idempotency-Key"] for request in receiver.accepted}
@@ -188,7 +182,7 @@ SINKS = [
     pytest.param("sidekiq", "none", id="sidekiq"),
     pytest.param("celery", "none", id="celery"),
     pytest.param("sqs", "none", id="sqs"),
-    pytest.param("sqs_fifo", "key", id="sqs, ordered", marks=pytest.mark.long),
+    pytest.param("sqs", "key", id="sqs, ordered", marks=pytest.mark.long),
     pytest.param("http", "none", id="http", marks=pytest.mark.long),
     pytest.param("http", "key", id="http, ordered", marks=pytest.mark.long),
     pytest.param("sns", "key", id="sns, ordered", marks=pytest.mark.long),

@@ -96,25 +96,6 @@ def check_options(config: SinkConfig[AwsOptions]) -> None:
         raise BadOption("region", "a region: here, in the queue's URL or ARN, or in AWS_DEFAULT_REGION or AWS_REGION")
 
 
-def check_order(config: SinkConfig[AwsOptions], option: str, destination: Template) -> None:
-    """Raise `BadOption` if the sink is ordered, and AWS would not keep the order of every message.
-
-    Args:
-        option: the name of the setting that holds `destination`.
-    """
-    if not config.ordered:
-        return
-    # A placeholder at the end could supply the suffix for one message, and not for the next.
-    if not destination.text.endswith(".fifo"):
-        raise BadOption(
-            "order",
-            f'"none", or a {option} that ends in .fifo, after any placeholder: '
-            f"a standard {option} does not keep the order",
-        )
-    if not config.options.has_group_per_key:
-        raise BadOption("group", 'only {key} and {sink} with order = "key": AWS keeps the order within one group')
-
-
 def region_of(config: SinkConfig[AwsOptions]) -> str | None:
     """Return the region that the sink's clients call; None if there is none. Raises botocore's errors."""
     region: str | None = (

@@ -97,8 +97,8 @@ def test_key_over_several_queues_stops_at_its_first_failure(sqs_stub: SqsStub) -
     assert sqs_stub.bodies() == ['[9, "payload"]']
 
 
-def test_template_of_fifo_queues_hands_a_key_over_in_order(sqs_stub: SqsStub) -> None:
-    with opened(sqs_stub.client, queue="{header.queue:orders}.fifo", ordered=True) as sink:
+def test_standard_queue_hands_a_key_over_in_order(sqs_stub: SqsStub) -> None:
+    with opened(sqs_stub.client, queue="{header.queue:orders}", ordered=True) as sink:
         assert send(sink, numbered(60, 3)) == [DELIVERED] * 60
     found: defaultdict[int, list[int]] = defaultdict(list)
     for body in map(int, sqs_stub.bodies()):

@@ -61,7 +61,7 @@ def test_what_can_be_read(tmp_path, orders, consume):
         (configuration(REDIS + 'large_payloads = { bucket = "large" }'), "consume", "large_payloads"),
         (configuration(TOPIC + 'order = "none"', ORDERED), "order", '"orders"'),
         (configuration(SQS + 'queue = "orders"', ORDERED), "order", '"orders"'),
-        (configuration(SQS + ORDERED + 'queue = "orders.fifo"\ngroup = "all"', ORDERED), "order", "FIFO"),
+        (configuration(SQS + ORDERED + 'queue = "orders.fifo"\ngroup = "{kind}"', ORDERED), "order", "FIFO"),
         (configuration(TOPIC, 'rate = "5/s"'), "rate", '"orders"'),
         (configuration(TOPIC, "for_handlers = true"), "for_handlers", "kafka"),
     ],

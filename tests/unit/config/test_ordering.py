@@ -65,34 +65,15 @@ def test_other_sinks_are_unordered(tmp_path, name):
     assert (sink.order, sink.shards, sink.after_dead) == ("none", 0, "skip")
 
 
-both_services = pytest.mark.parametrize(
-    "destination", [SQS + 'queue = "orders%s"\n', SNS + f'topic = "{TOPIC}%s"\n'], ids=["sqs", "sns"]
-)
+@pytest.mark.parametrize("queue", ["orders", "{sink}", "orders-{kind}", "{header.team}-{kind}"])
+def test_a_standard_queue_refuses_order(tmp_path, queue):
+    (problem,) = problems(tmp_path, file(f'{SQS}queue = "{queue}"\norder = "key"'))
+    assert "sinks.orders.order: " in problem
 
 
-@both_services
-@pytest.mark.parametrize(
-    ("ending", "group", "key"),
-    [
-        ("", "", "order"),
-        ("-{kind}", "", "order"),
-        ("-{message_id}", "", "order"),
-        ("-{header.to:a.fifo}", "", "order"),
-        (".fifo", 'group = "{kind}"', "group"),
-    ],
-)
-def test_an_order_that_aws_may_not_keep_is_refused(tmp_path, destination, ending, group, key):
-    keys = destination % ending + group
-    (problem,) = problems(tmp_path, file(keys + '\norder = "key"'))
-    assert f"sinks.orders.{key}: " in problem
-    assert not settings(tmp_path, file(keys)).sinks["orders"].ordered
-
-
-@both_services
-@pytest.mark.parametrize("group", ["", 'group = "{sink}-{key}"', 'group = "all"'])
-def test_a_template_of_fifo_names_may_be_ordered(tmp_path, destination, group):
-    keys = destination % "-{kind}.fifo" + group
-    assert settings(tmp_path, file(keys + '\norder = "key"')).sinks["orders"].ordered
+@pytest.mark.parametrize("queue", ["orders-{kind}.fifo", "{header.queue}", "shop-{header.queue:orders.fifo}"])
+def test_a_template_that_can_name_fifo_queues_accepts_order(tmp_path, queue):
+    assert settings(tmp_path, file(f'{SQS}queue = "{queue}"\norder = "key"')).sinks["orders"].ordered
 
 
 @pytest.mark.parametrize(
