@@ -1,5 +1,6 @@
 """An application with Django-Q2 and its ORM broker. tests/drill/other_queues.py explains the commands."""
 
+import multiprocessing
 import os
 import sys
 import time
@@ -32,6 +33,7 @@ def main(command, _delay_s="0", *names):
     for name in names:
         async_task("__main__.send_receipt", name)
     if command == "work":
+        multiprocessing.set_start_method("fork")  # Only a fork has the settings that were configured above.
         call_command("qcluster")
 
 
