@@ -1,20 +1,26 @@
-"""Proves that the application still refers to an object, much faster than a garbage collection could.
+"""Tells objects that the application still refers to from garbage.
 
-The proof is a chain of references that begins at a local variable of the caller, a context variable or a global.
-Searching for one is slow. But an application keeps each request's session in the same place, so the types along the
-chain are remembered, and lead straight to the next session.
+A garbage collection is slow. A faster proof is a chain of references that begins at a local variable of the caller, a
+context variable or a global. Searching for one is slow too. But an application keeps each request's session in the same
+place, so the types along the chain are remembered, and lead straight to the next session.
 """
 
 import gc
 import sys
+import time
 from collections import defaultdict, deque
 from contextvars import copy_context
+from functools import cache
 from traceback import walk_stack
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 MAX_REFERENCES: Final = 10
-"""The length of the longest chain that is searched for. Flask-SQLAlchemy's has up to eight references."""
-MAX_PLACES: Final = 64
+"""The length of the longest chain that is searched for."""
+MAX_PLACES: Final = 1024
+MAX_ITEMS: Final = 10_000
+"""Larger containers are not searched. They hold data, and reading them would slow down every task."""
+COLLECTION_WAIT_S: Final = 5.0
+"""The longest wait for a running collection. It would never end if the caller were one of its finalizers."""
 
 
 class _Place(NamedTuple):
@@ -27,19 +33,47 @@ class _Place(NamedTuple):
 
 
 _places: Final[deque[_Place]] = deque(maxlen=MAX_PLACES)
+_calls_without_place: Final[set[object]] = set()
+"""The results of `_call` for which a search has failed. It is not repeated."""
+
+
+def collect_garbage() -> None:
+    """Run a full collection. `gc.collect` alone does nothing while another thread is collecting."""
+    deadline = time.monotonic() + COLLECTION_WAIT_S
+    while True:
+        cycle: list[object] = []
+        cycle.append(cycle)
+        del cycle  # A collection that really runs now finds at least this object.
+        if gc.collect() or time.monotonic() > deadline:
+            return
+        time.sleep(0.001)
 
 
 def is_in_known_place(target: object) -> bool:
     """Return whether a remembered place has the object. It is then no garbage."""
-    return any(id(target) in map(id, _objects_in(place)) for place in _places.copy())
+    variables = cache(_variables)
+    for place in _places.copy():
+        objects = variables(place.module)
+        for cls in place.types:
+            objects = _referents(cls, [holder for holder in objects if type(holder) is cls])
+        if id(target) in map(id, objects):
+            return True
+    return False
 
 
 def remember_place(target: object) -> None:
-    """Search for the place of an object, and remember it. Nothing is remembered if the search fails."""
-    if is_in_known_place(target):
+    """Search for the place of an object, and remember it if it is found."""
+    if is_in_known_place(target) or _call() in _calls_without_place:
         return
     if place := _search(target, [None]) or _search(target, list(sys.modules)):
         _places.append(place)
+    else:
+        _calls_without_place.add(_call())
+
+
+def _call() -> object:
+    """Return a key for the lines that are running in the caller's stack."""
+    return tuple((frame.f_code.co_filename, line) for frame, line in walk_stack(sys._getframe(2)))
 
 
 def _variables(module: str | None) -> list[object]:
@@ -56,11 +90,11 @@ def _variables(module: str | None) -> list[object]:
     return values
 
 
-def _objects_in(place: _Place) -> list[object]:
-    objects = _variables(place.module)
-    for cls in place.types:
-        objects = gc.get_referents(*[holder for holder in objects if type(holder) is cls])
-    return objects
+def _referents(cls: type, holders: list[Any]) -> list[object]:
+    """Return the objects that these instances of `cls` refer to."""
+    if any(cls is container for container in (dict, list, set, tuple)):
+        holders = [holder for holder in holders if len(holder) <= MAX_ITEMS]
+    return gc.get_referents(*holders)
 
 
 def _search(target: object, modules: list[str] | list[None]) -> _Place | None:
@@ -77,7 +111,7 @@ def _search(target: object, modules: list[str] | list[None]) -> _Place | None:
                     seen.add(id(candidate))
                     holders[place, type(candidate)].append(candidate)
         level = {
-            _Place(place.module, (*place.types, cls)): gc.get_referents(*objects)
+            _Place(place.module, (*place.types, cls)): _referents(cls, objects)
             for (place, cls), objects in holders.items()
         }
     return None

@@ -5,7 +5,6 @@ transaction counts that has written, or that the application has begun explicitl
 has only read stops counting when its caller commits another one, because later tasks are about the committed data.
 """
 
-import gc
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -35,7 +34,7 @@ def open_transactions() -> list[Any]:
     if all(map(references.is_in_known_place, conns)):
         return conns
     del conns
-    gc.collect()
+    references.collect_garbage()
     conns = _counting_transactions()
     for conn in conns:
         references.remember_place(conn)

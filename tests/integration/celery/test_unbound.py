@@ -5,10 +5,10 @@ import gc
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, call
 
 import greenlet
 import pytest
@@ -20,7 +20,7 @@ from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from relay import UsageError
-from relay.celery import asend, bind
+from relay.celery import asend, bind, references
 from tests.harness.orm_models import Base, Order
 
 IN_THE_ORDERS_TRANSACTION = "select payload->0->0 from relay.outbox o join orders on o.xmin = orders.xmin order by o.id"
@@ -314,6 +314,46 @@ def test_a_call_that_has_joined_sessions_joins_no_abandoned_one(add, engine, wri
     for number, options in enumerate(2 * [{}, {"fails": True}, {"writes": False}]):
         handle(add, engine, keep, number, **options)
     assert written() == [0, 2, 3, 5]
+
+
+def test_a_task_waits_for_the_collection_of_another_thread(add, engine, written, without_automatic_gc, monkeypatch):
+    is_collecting, may_end = threading.Event(), threading.Event()
+
+    class SlowGarbage:
+        def __init__(self):
+            self.cycle = self
+
+        def __del__(self):
+            is_collecting.set()
+            may_end.wait(60)
+
+    def collect_and_release(collect=gc.collect):
+        found = collect()
+        may_end.set()
+        return found
+
+    SlowGarbage()
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(gc.collect)
+        assert is_collecting.wait(60)
+        monkeypatch.setattr(gc, "collect", collect_and_release)
+        handle(add, engine, KEEPERS["local"], 0, fails=True)
+        add.delay(1)
+    assert written() == [1]
+
+
+def test_a_session_that_no_variable_reaches_is_joined_and_searched_once(add, engine, written, monkeypatch):
+    @contextmanager
+    def new_order():
+        with orm.Session(engine) as session:
+            session.execute(sa.insert(Order))
+            yield
+
+    monkeypatch.setattr(references, "_variables", variables := Mock(wraps=references._variables))
+    for number in range(3):
+        with new_order():
+            add.delay(number)
+    assert (written(), variables.call_args_list.count(call("sys"))) == ([], 1)
 
 
 @pytest.mark.parametrize("keep", KEEPERS.values(), ids=KEEPERS)
