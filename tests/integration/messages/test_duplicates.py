@@ -75,6 +75,18 @@ def test_a_claim_reads_the_messages_of_a_dedupe_key_only_once(desk):
 
 
 @only_unordered
+def test_a_message_waits_while_its_later_duplicate_is_being_sent(desk):
+    write(desk, 0, run_at=HOUR)
+    desk.sink.sql("update relay.outbox set prior_tokens = array[gen_random_uuid()]")  # So it stands in for no other.
+    write(desk, 1)
+    claim = desk.claim()
+    desk.sink.sql("update relay.outbox set run_at = null where run_at is not null")
+    assert desk.flow() == []
+    desk.settle(claim)
+    assert sent(desk) == [1, 0]
+
+
+@only_unordered
 def test_a_claim_does_bounded_work_for_a_heap_of_duplicates(desk):
     rewrite(desk.sink.url, "drop_later_duplicates", ("limit 100000", "limit 20"))
     write(desk, 0)
