@@ -1285,6 +1285,8 @@ create trigger compile after insert or delete or truncate or update of name, sha
   for each statement execute function relay.on_routes_changed();
 create trigger compile_groups after update of fair_by on relay.sinks
   for each statement execute function relay.on_routes_changed();
+create trigger end_conversion before update of resharding on relay.sinks
+  for each row when (old.converting) execute function relay.end_conversion();
 
 create trigger accept instead of insert on relay.debezium_outbox
   for each row execute function relay.accept_debezium();

@@ -173,10 +173,9 @@ def apply(
         check_no_stranded_messages(database.query, changes)
         work = partial(_apply, database, settings, may_remove, keep_history, unless_replaced, consent)
         changes = retry_for_locks(work, database, on_notice)
-    for sink in converting_sinks(database):
-        if sink in settings.sinks:
-            set_identities(database)
-            convert(database, sink)
+    if sinks := [sink for sink in converting_sinks(database) if sink in settings.sinks]:
+        set_identities(database)
+        convert(database, sinks, on_notice)
     return changes
 
 

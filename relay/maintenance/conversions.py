@@ -8,19 +8,21 @@ Messages that a relay is sending meanwhile stay in shard 0. Waiting for them wou
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
+from relay.database.locks import NoticeCallback
 from relay.database.pages import page_ranges
 from relay.maintenance.job import MaintenanceJob, Result
+from relay.runtime.outage_retries import Backoff
 
 TABLES = {
     "relay.outbox": "maintenance/conversions/move_messages",
     "relay.dead": "maintenance/conversions/move_dead",
 }
-RESCAN_WAIT_S = 0.1
-"""Seconds between two scans. A scan may have found only messages that another transaction has locked."""
+MIN_WAIT_S, MAX_WAIT_S = 0.05, 5.0
+"""The bounds of the pause before a further scan. It grows, because a transaction may keep a message locked for long."""
 
 
 def converting_sinks(database: Database) -> list[str]:
@@ -28,15 +30,43 @@ def converting_sinks(database: Database) -> list[str]:
     return [name for (name,) in database.query(statement("maintenance/conversions/list"))]
 
 
-def convert(database: Database, sink: str) -> None:
-    """Finish the conversion of a sink. This waits for the transactions that have locked one of its messages."""
-    for wait_s in _steps(database, sink):
+def convert(database: Database, sinks: Sequence[str], on_notice: NoticeCallback) -> None:
+    """Finish the conversions of these sinks. This waits for the transactions that have locked one of their messages."""
+    conversions = [_Conversion(database, sink) for sink in sinks]
+    while conversions := [conversion for conversion in conversions if conversion.advance()]:
+        wait_s = min(conversion.wait_s for conversion in conversions)
+        if wait_s >= 1:
+            names = ", ".join(conversion.sink for conversion in conversions)
+            on_notice(f"waiting for transactions that have locked messages of these sinks: {names}")
         time.sleep(wait_s)
 
 
+class _Conversion:
+    """The progress of one process with one sink. It is advanced in steps, so that no sink waits for another."""
+
+    def __init__(self, database: Database, sink: str) -> None:
+        self.sink = sink
+        self._steps = _steps(database, sink)
+        self._next_step_at = 0.0
+
+    @property
+    def wait_s(self) -> float:
+        """The seconds until the next step is due."""
+        return max(self._next_step_at - time.monotonic(), 0.0)
+
+    def advance(self) -> bool:
+        """Take the next step if it is due. Return False if there is none, which is also so after an error."""
+        if self.wait_s:
+            return True
+        wait_s = next(self._steps, None)
+        self._next_step_at = time.monotonic() + (wait_s or 0.0)
+        return wait_s is not None
+
+
 def _steps(database: Database, sink: str) -> Iterator[float]:
-    """Run the conversion one statement at a time. Yield the seconds to wait before the next one."""
+    """Run a conversion one statement at a time. Yield the seconds to wait before the next one."""
     for table, name in TABLES.items():
+        backoff = Backoff(MIN_WAIT_S, MAX_WAIT_S)
         # The last scan must find nothing, because a concurrent update can put a row into a page that is done.
         while True:
             found = 0
@@ -48,30 +78,27 @@ def _steps(database: Database, sink: str) -> Iterator[float]:
                 yield 0.0
             if not found:
                 break
-            yield RESCAN_WAIT_S
+            yield backoff.next()
     database.run(statement("maintenance/conversions/end"), {"sink": sink})
 
 
 class Conversions(MaintenanceJob):
-    """Finishes the conversions, one statement in each run."""
+    """Advances each unfinished conversion by one step."""
 
     name = "conversions"
 
     def __init__(self, database: Database) -> None:
         super().__init__(database)
-        self._steps: Iterator[float] | None = None
+        self._conversions: dict[str, _Conversion] = {}
 
     def run(self) -> Result:
-        if self._steps is None:
-            if not (sinks := converting_sinks(self.database)):
-                return Result(next_run_s=1.0)
-            self._steps = _steps(self.database, sinks[0])
-        if (wait_s := next(self._steps, None)) is not None:
-            return Result(next_run_s=wait_s)
-        self._steps = None
-        return Result(freed=1, next_run_s=0)
+        sinks = converting_sinks(self.database)
+        conversions = [self._conversions.get(sink) or _Conversion(self.database, sink) for sink in sinks]
+        self._conversions = {conversion.sink: conversion for conversion in conversions if conversion.advance()}
+        wait_s = min((conversion.wait_s for conversion in self._conversions.values()), default=1.0)
+        return Result(freed=len(sinks) - len(self._conversions), next_run_s=min(wait_s, 1.0))
 
     def skip(self) -> Result:
         # Somebody else has finished. The progress must not count for a later conversion of the same sink.
-        self._steps = None
+        self._conversions = {}
         return Result()

@@ -1,10 +1,9 @@
 -- `relay reshard`: change the number of a sink's shards while writers continue.
 
 -- name: begin
--- Stop the sink's claims. The update also regenerates relay.route() for the new number of shards. It takes over an unfinished conversion,
--- so that no relay ends the halt.
+-- Stop the sink's claims. The update also regenerates relay.route() for the new number of shards.
 update relay.sinks s
-   set shards = %(shards)s, resharding = true, converting = false
+   set shards = %(shards)s, resharding = true
   from (select name, shards from relay.sinks where name = %(sink)s for update) old
  where s.name = old.name
 returning old.shards

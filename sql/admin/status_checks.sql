@@ -217,6 +217,12 @@ select format('sink "%s" has messages in shards that do not exist, which nobody 
        >= greatest(s.shards, 1)
  order by s.name
 
+-- name: unfinished_conversions
+select format('sink "%s" has become ordered, and delivers nothing until its messages are in their shards; if this lasts, end the '
+              'transactions that have locked one', name),
+       'relay apply'
+  from ({maintenance/conversions/list}) converting
+
 -- name: unfinished_replays
 -- Replays that have made no progress for 15 minutes.
 select format('replay %s has not moved since %s UTC, and keeps all history of sink "%s" from being dropped. Continue it: %s; '

@@ -222,6 +222,17 @@ begin
 end
 $$;
 
+-- A relay ends the halt of a converting sink. So whoever else halts the sink or ends its halt takes the conversion over.
+create or replace function relay.end_conversion() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+begin
+  new.converting := false;
+  return new;
+end
+$$;
+comment on function relay.end_conversion is 'Clears converting of a sink whose resharding is set or cleared.';
+
 -- The second insert trigger. It runs as the schema's owner, so that an application needs only the INSERT privilege. It works in steps:
 --
 -- 1. Send the notification that relay.route() requested.

@@ -5,13 +5,13 @@
 update relay.sinks set resharding = true, converting = true where name = any(%(sinks)s) and not resharding
 
 -- name: list
-select name from relay.sinks where resharding and converting order by name
+select name from relay.sinks where converting order by name
 
 -- name: move_messages
 -- Move the unclaimed messages in a range of table pages to their shards. `due_at` is set as in admin/reshard.sql.
 -- Returns the number of messages with a key that were moved or are locked, or no row if the conversion has ended.
 with target as materialized (
-  select shards from relay.sinks where name = %(sink)s and resharding and converting
+  select shards from relay.sinks where name = %(sink)s and converting
 ), misplaced as materialized (
   select o.ctid, o.key is not null as has_key
     from relay.outbox o
@@ -33,7 +33,7 @@ select (select count(*) from moved where has_key)
 -- name: move_dead
 -- As `move_messages`, for dead messages.
 with target as materialized (
-  select shards from relay.sinks where name = %(sink)s and resharding and converting
+  select shards from relay.sinks where name = %(sink)s and converting
 ), misplaced as materialized (
   select d.ctid
     from relay.dead d
@@ -47,4 +47,5 @@ with target as materialized (
 select (select count(*) from misplaced) from target
 
 -- name: end
-update relay.sinks set resharding = false, converting = false where name = %(sink)s and resharding and converting
+-- The trigger end_conversion clears `converting`.
+update relay.sinks set resharding = false where name = %(sink)s and converting

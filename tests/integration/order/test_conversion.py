@@ -12,6 +12,7 @@ import pytest
 
 from relay.admin import reshard
 from relay.admin.apply import apply
+from relay.basics.statements import statement
 from relay.claims.row_queue import RowQueue
 from relay.config.load import load
 from relay.database.connection import Database
@@ -119,7 +120,9 @@ def test_a_batch_that_is_being_sent_is_neither_repeated_nor_stranded(unordered, 
 @pytest.fixture
 def interrupted(unordered, monkeypatch):
     """A sink whose `relay apply` has ended before it moved a message, with the ids of those messages."""
-    sink, _ = unordered
+    sink, old_worker = unordered
+    sink.insert(*[f"dead-{key}" for key in KEYS])
+    sink.round(old_worker, lambda _: Reject("never"))
     ids = sink.insert(*KEYS)
 
     def interrupt(*_):
@@ -141,31 +144,51 @@ def test_nothing_is_claimed_until_the_next_apply_has_moved_the_messages(unordere
     assert [sink.keys(key=key) for key in KEYS] == [list(pair) for pair in zip(ids, later, strict=True)]
 
 
-def run_job(job, times=20):
-    for _ in range(times):
-        job.run()
-
-
-def test_a_conversion_waits_for_a_locked_message(interrupted):
-    sink, _ = interrupted
-    with closing(Database(sink.url)) as database:
+@pytest.fixture
+def run_job(interrupted, monkeypatch):
+    """Return a function that runs a relay's job for conversions a number of times, without its pauses."""
+    monkeypatch.setattr(conversions, "MIN_WAIT_S", 0.0)
+    with closing(Database(interrupted[0].url)) as database:
         job = conversions.Conversions(database)
-        with sink.transaction() as writer:
-            writer.execute(f"select from relay.outbox where {MISPLACED} limit 1 for update")
-            run_job(job)
-            assert (sink.count("outbox", MISPLACED), sink.count("sinks", "resharding")) == (1, 1)
-        run_job(job)
-    assert (sink.count("outbox", MISPLACED), sink.count("sinks", "resharding or converting")) == (0, 0)
+        yield lambda times=20: [job.run() for _ in range(times)]
 
 
-@pytest.mark.parametrize("steps", range(6))
-def test_a_relay_does_not_end_the_halt_of_a_reshard_that_has_taken_over(interrupted, steps):
+@pytest.mark.parametrize("table", ["outbox", "dead"])
+def test_a_conversion_waits_for_a_locked_message(interrupted, run_job, table):
     sink, _ = interrupted
+    with sink.transaction() as writer:
+        writer.execute(f"select from relay.{table} where {MISPLACED} limit 1 for update")
+        run_job()
+        assert (sink.count(table, MISPLACED), sink.count("sinks", "resharding")) == (1, 1)
+        assert sink.sql(statement("admin/status_checks/unfinished_conversions")) == [(Facts('"main"'), "relay apply")]
+    run_job()
+    assert (sink.count(table, MISPLACED), sink.count("sinks", "resharding or converting")) == (0, 0)
+
+
+def test_a_locked_message_delays_no_other_sink(interrupted, run_job):
+    sink, _ = interrupted
+    sink.sql("insert into relay.sinks (name, shards, resharding, converting) values ('other', 4, true, true)")
+    with sink.transaction() as writer:
+        writer.execute("select from relay.outbox for update")
+        run_job()
+        assert sink.sql("select name from relay.sinks where resharding") == [("main",)]
+
+
+def test_a_message_that_an_update_puts_into_a_scanned_page_is_moved_too(interrupted, run_job):
+    sink, _ = interrupted
+    run_job(1)
+    sink.sql("update relay.outbox set shard = 0")
+    run_job()
+    assert (sink.count("outbox", MISPLACED), sink.count("sinks", "resharding")) == (0, 0)
+
+
+@pytest.mark.parametrize("steps", range(7))
+def test_a_relay_does_not_end_the_halt_of_a_reshard_that_has_taken_over(interrupted, run_job, steps):
+    sink, _ = interrupted
+    run_job(steps)
     with closing(Database(sink.url)) as database:
-        job = conversions.Conversions(database)
-        run_job(job, steps)
         reshard.begin(database, "main", 8, on_notice=print)
-        run_job(job)
+    run_job()
     assert sink.count("sinks", "resharding") == 1
 
 
