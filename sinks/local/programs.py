@@ -4,8 +4,8 @@ Both survive an interrupt, but must not overlap with the job's next attempt.
 The programs are found in /proc, so only on Linux. A job in a child process has a process group instead.
 
 A thread that waits for a program cannot be interrupted, so the relay ends the program first. The wait then raises an
-exception, because a job that ignores exit codes would go on as if the program had done its work. So does a read of the
-program's output, whose early end would look like a normal end of file.
+exception, because a job that ignores exit codes would go on as if the program had done its work. So does a read that
+reaches the end of the program's output, which would otherwise look complete.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ import subprocess
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -79,11 +80,16 @@ class Programs:
         if len(self._start_times) > previous_count:
             self._threads_to_notify = {*self._threads_to_notify, native_id}
 
-    def raise_if_terminated(self) -> None:
-        """Raise an exception, once, if the relay has ended a program of the calling thread."""
+    def raise_if_terminated(self, *, is_last_time: bool = True) -> None:
+        """Raise an exception if the relay has ended a program of the calling thread.
+
+        Args:
+            is_last_time: let later calls return, so that the job's cleanup can use programs.
+        """
         if (native_id := threading.get_native_id()) not in self._threads_to_notify:
             return
-        self._threads_to_notify = set(self._threads_to_notify) - {native_id}
+        if is_last_time:
+            self._threads_to_notify = set(self._threads_to_notify) - {native_id}
         if native_id in self.threads:
             # Other jobs reuse this thread, so raise an ordinary exception that lets `except Exception` roll back.
             raise ChildProcessError("the relay has ended the program, because its job has to stop")
@@ -145,18 +151,30 @@ def _wrap_start(start: Callable[..., None]) -> Callable[..., None]:
             binary = getattr(pipe, "buffer", pipe)
             raw = getattr(binary, "raw", binary)
             for name in ("read", "readall", "readinto"):
-                setattr(raw, name, _wrap_wait(getattr(raw, name)))
+                setattr(raw, name, partial(_checked_read, weakref.ref(raw), name))
 
     return start_with_checked_pipes
 
 
-def _wrap_wait[ResultT](wait: Callable[..., ResultT]) -> Callable[..., ResultT]:
+def _checked_read(raw: weakref.ref[Any], name: str, *args: Any) -> Any:
+    """Call a method of a pipe's raw file. The reference is weak, or a cycle would keep a forgotten pipe open."""
+    file = raw()
+    result = getattr(type(file), name)(file, *args)
+    # Output before the end is passed on, because the program may be writing it while it cleans up.
+    reads_all = name == "readall" or (name == "read" and args in ((), (-1,), (None,)))
+    is_at_end = reads_all or result in (b"", 0)
+    if is_at_end and (programs := PROGRAMS.get()) is not None:
+        programs.raise_if_terminated(is_last_time=False)
+    return result
+
+
+def _wrap_wait(wait: Callable[..., int]) -> Callable[..., int]:
     @wraps(wait)
-    def checked_wait(*args: Any, **kwargs: Any) -> ResultT:
-        result = wait(*args, **kwargs)
+    def checked_wait(*args: Any, **kwargs: Any) -> int:
+        code = wait(*args, **kwargs)
         if (programs := PROGRAMS.get()) is not None:
             programs.raise_if_terminated()
-        return result
+        return code
 
     return checked_wait
 
