@@ -33,8 +33,8 @@ class _Place(NamedTuple):
 
 
 _places: Final[deque[_Place]] = deque(maxlen=MAX_PLACES)
-_calls_without_place: Final[set[object]] = set()
-"""The results of `_call` for which a search has failed. It is not repeated."""
+_calls_without_place: Final[deque[int]] = deque(maxlen=MAX_PLACES)
+"""The results of `_call` for which the slow search of all globals has failed. It is not repeated."""
 
 
 def collect_garbage() -> None:
@@ -63,17 +63,21 @@ def is_in_known_place(target: object) -> bool:
 
 def remember_place(target: object) -> None:
     """Search for the place of an object, and remember it if it is found."""
-    if is_in_known_place(target) or _call() in _calls_without_place:
+    if is_in_known_place(target):
         return
-    if place := _search(target, [None]) or _search(target, list(sys.modules)):
+    place = _search(target, [None])
+    call = _call()
+    if place is None and call not in _calls_without_place:
+        place = _search(target, list(sys.modules))
+        if place is None:
+            _calls_without_place.append(call)
+    if place is not None:
         _places.append(place)
-    else:
-        _calls_without_place.add(_call())
 
 
-def _call() -> object:
-    """Return a key for the lines that are running in the caller's stack."""
-    return tuple((frame.f_code.co_filename, line) for frame, line in walk_stack(sys._getframe(2)))
+def _call() -> int:
+    """Return a hash of the lines that are running in the caller's stack."""
+    return hash(tuple((frame.f_code.co_filename, line) for frame, line in walk_stack(sys._getframe(2))))
 
 
 def _variables(module: str | None) -> list[object]:
@@ -99,19 +103,21 @@ def _referents(cls: type, holders: list[Any]) -> list[object]:
 
 def _search(target: object, modules: list[str] | list[None]) -> _Place | None:
     """Search breadth first, because the shortest chain is the quickest to follow."""
-    level = {_Place(module): _variables(module) for module in modules}
+    level = [(_Place(module), _variables(module)) for module in modules]
     seen: set[int] = set()
     for _ in range(MAX_REFERENCES):
-        holders: defaultdict[tuple[_Place, type], list[object]] = defaultdict(list)
-        for place, objects in level.items():
+        next_level = []
+        for place, objects in level:
+            # A metaclass can make its classes unhashable.
+            holders_by_type: defaultdict[int, list[object]] = defaultdict(list)
             for candidate in filter(gc.is_tracked, objects):
                 if candidate is target:
                     return place
                 if id(candidate) not in seen:
                     seen.add(id(candidate))
-                    holders[place, type(candidate)].append(candidate)
-        level = {
-            _Place(place.module, (*place.types, cls)): _referents(cls, objects)
-            for (place, cls), objects in holders.items()
-        }
+                    holders_by_type[id(type(candidate))].append(candidate)
+            for holders in holders_by_type.values():
+                cls = type(holders[0])
+                next_level.append((_Place(place.module, (*place.types, cls)), _referents(cls, holders)))
+        level = next_level
     return None

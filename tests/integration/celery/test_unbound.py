@@ -281,9 +281,11 @@ CURRENT_SESSION = ContextVar("session")
 THREADS_DATA = threading.local()
 SCOPED = orm.scoped_session(orm.sessionmaker())
 SESSIONS_BY_THREAD = {}
+UnhashableClass = type("Meta", (type,), {"__hash__": None})("UnhashableClass", (SimpleNamespace,), {})
 KEEPERS = {
     "local": lambda session: session,
     "attribute": lambda session: SimpleNamespace(state=SimpleNamespace(db=session)),
+    "unhashable class": lambda session: UnhashableClass(db=session),
     "context": lambda session: CURRENT_SESSION.set(session) and None,
     "thread": lambda session: setattr(THREADS_DATA, "session", session),
     "scoped": SCOPED.registry.set,
