@@ -43,6 +43,7 @@ TOOLS = {
 
 NEED_BULLMQ = [
     "tests/unit/redis/test_bullmq_options.py",
+    "tests/unit/config/test_ordering.py::test_other_sinks_are_unordered[bullmq]",
     "tests/unit/config/test_registry.py::test_every_sink_of_this_package_loads",
     "tests/unit/config/test_value_sources.py::test_every_setting_through_every_source[sinks]",
     "tests/unit/config/test_value_sources.py::test_a_redis_destination_includes_the_address_in_client",
