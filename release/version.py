@@ -12,6 +12,8 @@ checkout, where no build step could compute one.
 from __future__ import annotations
 
 import subprocess
+import sys
+import tomllib
 from pathlib import Path
 from typing import Final
 
@@ -51,6 +53,18 @@ def current(root: Path = ROOT) -> str:
     """Return the version of the commit that is checked out."""
     changes = commits_since_release(root, ".", *(f":(exclude){path}" for path in NOT_SHIPPED))
     return f"{next_version(released(root))}.dev{changes}" if changes else released(root)
+
+
+def of_build() -> str:
+    """Return the version for a build, but stop a build on a Python that is too old.
+
+    With extras, pip notices that only after it has tried every version of every dependency, which takes many minutes.
+    """
+    required = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["requires-python"]
+    oldest = required.removeprefix(">=")
+    if sys.version_info < tuple(int(part) for part in oldest.split(".")):
+        raise SystemExit(f"outbox-relay needs Python {oldest} or later, but this is Python {sys.version.split()[0]}")
+    return current()
 
 
 def commits_since_release(root: Path, *pathspecs: str) -> int:

@@ -29,6 +29,8 @@ def find_python(version: str) -> Path:
         if not script.exists():
             script.write_text(f'#!/bin/sh\nexec {shlex.join(loader)} --argv0 "$0" {shlex.quote(program)} "$@"\n')
             script.chmod(0o755)
+        if not (alias := script.with_name("python3")).exists():  # The README's commands use this name.
+            alias.symlink_to(script.name)
     return script
 
 

@@ -3,12 +3,14 @@
 import re
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from release import version
 from release.bump import bump
 from release.copies import COPIES, semver, write_version
 from release.is_released import problem
@@ -148,3 +150,11 @@ def test_the_constraints_pin_what_is_installed_and_name_no_index(name):
         assert one.name == "outbox-relay" or any(version in one.specifier for version in pinned), (
             f"{one} has no pin: run `make constraints`"
         )
+
+
+def test_a_build_on_an_old_python_stops_at_once(monkeypatch):
+    assert version.of_build() == version.current()
+    with monkeypatch.context() as patch:
+        patch.setattr(version, "sys", SimpleNamespace(version_info=(3, 13, 9), version="3.13.9 (main)"))
+        with pytest.raises(SystemExit, match=r"3\.14 .* 3\.13\.9"):
+            version.of_build()
