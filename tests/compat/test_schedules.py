@@ -13,7 +13,8 @@ from tests.servers.base import wait_until
 @pytest.mark.long
 @side_by_side
 def test_each_tick_is_written_once(release, database_url, tmp_path, redis_url, redis_client):
-    sinks = {"main": {"type": "redis-stream", "url": redis_url, "stream": "main"}}
+    # With a stated order, the release's relay keeps serving the sink after the new apply.
+    sinks = {"main": {"type": "redis-stream", "url": redis_url, "stream": "main", "order": "none"}}
     deployment = deploy(release, database_url, tmp_path, sinks)
     with deployment.relay(release) as old:
         deployment.must(TREE, "migrate")
