@@ -25,6 +25,7 @@ def main(command, _delay_s="0", *names):
     settings.configure(
         DATABASES={"default": database}, INSTALLED_APPS=["django_q"], SECRET_KEY="x", USE_TZ=True, Q_CLUSTER=cluster
     )
+    multiprocessing.set_start_method("fork")  # Only a fork has these settings.
     django.setup()
     from django_q.tasks import async_task
 
@@ -33,7 +34,6 @@ def main(command, _delay_s="0", *names):
     for name in names:
         async_task("__main__.send_receipt", name)
     if command == "work":
-        multiprocessing.set_start_method("fork")  # Only a fork has the settings that were configured above.
         call_command("qcluster")
 
 
