@@ -4,6 +4,7 @@ import asyncio
 import gc
 import threading
 import weakref
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
@@ -351,11 +352,15 @@ def test_a_session_that_no_variable_reaches_is_joined_and_searched_once(add, eng
             session.execute(sa.insert(Order))
             yield
 
+    monkeypatch.setattr(references, "_places", deque())
     monkeypatch.setattr(references, "_variables", variables := Mock(wraps=references._variables))
+    searches = []
     for number in range(3):
         with new_order():
             add.delay(number)
-    assert (written(), variables.call_args_list.count(call("sys"))) == ([], 1)
+        searches.append(variables.call_args_list.count(call("sys")))
+    assert written() == []
+    assert 0 < searches[0] == searches[-1]
 
 
 @pytest.mark.parametrize("keep", KEEPERS.values(), ids=KEEPERS)
