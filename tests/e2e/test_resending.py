@@ -22,7 +22,7 @@ def test_replays_and_requeued_messages_are_not_dropped_as_duplicates(kind, relay
     first, second = uuid4(), uuid4()
 
     def start(message_bytes):
-        keys = f'history = "1d"\nmessage_bytes = "{message_bytes}"\n'
+        keys = f'after_dead = "skip"\nhistory = "1d"\nmessage_bytes = "{message_bytes}"\n'
         relay.configure(f'{broker.configuration()}{keys}[[routes]]\nkind = "*"\nsink = "{broker.name}"\n')
         relay("apply")
         process = stack.enter_context(relay.start("run"))
