@@ -2,11 +2,12 @@
 
 import json
 import os
+from importlib import import_module
 
 try:
-    from django.tasks import signals, task
+    from django.tasks import task
 except ImportError:
-    from django_tasks import signals, task
+    from django_tasks import task
 
 
 def note(**facts):
@@ -41,4 +42,6 @@ def note_failure(task_result, **_):
         note(failed=task_result.task.name, error=task_result.errors[0].exception_class_path)
 
 
+# The backend chooses the class, and so the signals. That of django-tasks-db 0.12 takes the backport's on Django 6 too.
+signals = import_module(type(fail).__module__.removesuffix("base") + "signals")
 signals.task_finished.connect(note_failure)
