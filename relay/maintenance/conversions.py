@@ -21,8 +21,9 @@ TABLES = {
     "relay.outbox": "maintenance/conversions/move_messages",
     "relay.dead": "maintenance/conversions/move_dead",
 }
-MIN_WAIT_S, MAX_WAIT_S = 0.05, 5.0
-"""The bounds of the pause before a further scan. It grows, because a transaction may keep a message locked for long."""
+MIN_WAIT_S = 0.05
+"""The first pause before a further scan. It grows, because a transaction may keep a message locked for long."""
+MAX_WAIT_S = 5.0
 
 
 def converting_sinks(database: Database) -> list[str]:
