@@ -42,9 +42,10 @@ COMMITS = {
     51: "7e47af3",
     52: "d7e9fb0",
     53: "7dfe9d8",
+    54: "a8f3a36",
 }
 """The commit of each release, by its schema version."""
-CANDIDATES = {51, 52, 53}
+CANDIDATES = {51, 52, 53, 54}
 """The schemas that only a release candidate has had."""
 _RELEASES = {"1.24.3": (50, "657ba02")} | {schema: (schema, commit) for schema, commit in COMMITS.items()}
 RELEASES = dict(sorted(_RELEASES.items(), key=lambda item: item[1][0]))
