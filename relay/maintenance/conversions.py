@@ -37,8 +37,8 @@ def convert(database: Database, sinks: Sequence[str], on_notice: NoticeCallback)
     while conversions := [conversion for conversion in conversions if conversion.advance()]:
         wait_s = min(conversion.wait_s for conversion in conversions)
         if wait_s >= 1:
-            names = ", ".join(conversion.sink for conversion in conversions)
-            on_notice(f"waiting for transactions that have locked messages of these sinks: {names}")
+            names = ", ".join(f'sink "{conversion.sink}"' for conversion in conversions)
+            on_notice(f"still converting {names}: this waits for any transaction that has locked an unmoved message")
         time.sleep(wait_s)
 
 

@@ -13,6 +13,7 @@ import pytest
 from relay.admin import reshard
 from relay.admin.apply import apply
 from relay.basics.statements import statement
+from relay.claims.queue import SharedState
 from relay.claims.row_queue import RowQueue
 from relay.config.load import load
 from relay.database.connection import Database
@@ -144,6 +145,30 @@ def test_nothing_is_claimed_until_the_next_apply_has_moved_the_messages(unordere
     assert [sink.keys(key=key) for key in KEYS] == [list(pair) for pair in zip(ids, later, strict=True)]
 
 
+def test_a_worker_that_has_scanned_the_empty_shards_finds_the_moved_messages(interrupted):
+    sink, ids = interrupted
+    later = sink.insert(*KEYS)
+    shared = SharedState(sink.settings)
+    worker = sink.worker(shared)
+
+    def has_passed_the_old_ids():
+        assert worker.claim(100) is None
+        return min(shared.watermarks.snapshot.after[1:]) >= ids[-1]
+
+    wait_until(has_passed_the_old_ids)
+    convert(sink)
+    sink.drain(worker)
+    assert [sink.keys(key=key) for key in KEYS] == [list(pair) for pair in zip(ids, later, strict=True)]
+
+
+def test_a_published_outbox_is_converted_without_a_relay(unordered):
+    sink, _ = unordered
+    sink.insert(*KEYS)
+    sink.sql("create publication everything for all tables")
+    convert(sink)
+    assert sink.count("outbox", MISPLACED) == 0
+
+
 @pytest.fixture
 def run_job(interrupted, monkeypatch):
     """Return a function that runs a relay's job for conversions a number of times, without its pauses."""
@@ -180,6 +205,22 @@ def test_a_message_that_an_update_puts_into_a_scanned_page_is_moved_too(interrup
     sink.sql("update relay.outbox set shard = 0")
     run_job()
     assert (sink.count("outbox", MISPLACED), sink.count("sinks", "resharding")) == (0, 0)
+
+
+def test_a_relay_begins_anew_after_another_process_has_finished(interrupted, monkeypatch):
+    sink, _ = interrupted
+    monkeypatch.setattr(conversions, "MIN_WAIT_S", 0.0)
+    with closing(Database(sink.url)) as database:
+        job = conversions.Conversions(database)
+        while sink.count("dead", MISPLACED):
+            job.run()
+        convert(sink)
+        job.skip()
+        sink.sql("update relay.outbox set shard = 0")
+        database.run(statement("maintenance/conversions/begin"), {"sinks": ["main"]})
+        while sink.count("sinks", "converting"):
+            job.run()
+    assert sink.count("outbox", MISPLACED) == 0
 
 
 @pytest.mark.parametrize("steps", range(7))
