@@ -144,7 +144,8 @@ def check_queue(config: SinkConfig[SqsOptions]) -> None:
     if expected := region_mismatch(config.options.queue.text, region_of(config)):
         raise BadOption("queue", expected)
     if config.ordered and not _MAY_BE_FIFO.search(config.options.queue.text):
-        raise BadOption("order", '"none", or a queue that ends in .fifo: a standard queue does not keep the order')
+        expected = '"none", or a queue that ends in .fifo or {header.NAME}: a standard queue does not keep the order'
+        raise BadOption("order", expected)
 
 
 @lru_cache(maxsize=4096)
