@@ -74,6 +74,7 @@ def isolated(temporary):
         for part in (_environment(), _imports(temporary), _collector(), _signals(), _logging(), _product()):
             stack.enter_context(part)
         stack.callback(_excuse_threads)
+        stack.callback(_forget_session_places)
         stack.callback(_end_shared_loop)
         stack.callback(_end_jobs)
         yield
@@ -165,6 +166,13 @@ def _end_shared_loop():
     if old is not None:
         with suppress(RuntimeError):  # A job has closed it.
             old.call(lambda: asyncio.all_tasks(old.loop) or old.close())
+
+
+def _forget_session_places():
+    # Not imported, because some environments have no Celery.
+    if references := sys.modules.get("relay.celery.references"):
+        references._places.clear()
+        references._calls_without_place.clear()
 
 
 def _excuse_threads():

@@ -4,10 +4,10 @@ import asyncio
 import gc
 import threading
 import weakref
-from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
+from functools import reduce
 from types import SimpleNamespace
 from unittest.mock import Mock, call
 
@@ -352,7 +352,6 @@ def test_a_session_that_no_variable_reaches_is_joined_and_searched_once(add, eng
             session.execute(sa.insert(Order))
             yield
 
-    monkeypatch.setattr(references, "_places", deque())
     monkeypatch.setattr(references, "_variables", variables := Mock(wraps=references._variables))
     searches = []
     for number in range(3):
@@ -361,6 +360,24 @@ def test_a_session_that_no_variable_reaches_is_joined_and_searched_once(add, eng
         searches.append(variables.call_args_list.count(call("sys")))
     assert written() == []
     assert 0 < searches[0] == searches[-1]
+
+
+def nested(session):
+    return reduce(lambda inner, _: [inner], range(references.MAX_REFERENCES), session)
+
+
+def among_data(session):
+    return [session, *range(references.MAX_ITEMS)]
+
+
+@pytest.mark.parametrize("keep", [nested, among_data])
+def test_a_session_beyond_the_limits_of_the_search_is_joined_after_a_collection(add, engine, outbox, monkeypatch, keep):
+    monkeypatch.setattr(gc, "collect", collect := Mock(wraps=gc.collect))
+    for number in range(2):
+        collect.reset_mock()
+        handle(add, engine, keep, number)
+        assert collect.called
+    assert outbox.sql(IN_THE_ORDERS_TRANSACTION) == [(0,), (1,)]
 
 
 @pytest.mark.parametrize("keep", KEEPERS.values(), ids=KEEPERS)
