@@ -143,7 +143,7 @@ class InThread(InRelay):
 
     def _wake(self, native_id: int, programs: Programs) -> None:
         """Terminate the job's subprocesses, because a thread cannot be interrupted while it waits for a subprocess."""
-        programs.add_started_by_thread(native_id, time.monotonic() - self._deadline + self._timeout_s())
+        programs.add_started_by_thread(native_id, self._deadline - self._timeout_s())
         programs.signal(signal.SIGTERM)
 
 

@@ -15,7 +15,6 @@ import subprocess
 import sys
 import threading
 import time
-import weakref
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -25,6 +24,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from sinks.local.interrupts import Interrupter
+from sinks.local.pipes import watch_end
 from sinks.local.running import RUNNING, Interrupted
 from sinks.local.tracing import this_thread
 
@@ -45,7 +45,7 @@ class HelperThread(NamedTuple):
 class Programs:
     """The programs and helper threads of one job."""
 
-    __slots__ = ("_signalled", "_start_times", "_threads_to_notify", "is_ending", "threads")
+    __slots__ = ("_cut_outputs", "_signalled", "_start_times", "_threads_to_notify", "is_ending", "threads")
 
     def __init__(self) -> None:
         self._start_times: dict[int, float] = {}
@@ -53,6 +53,8 @@ class Programs:
         self._signalled: Collection[tuple[int, int]] = ()
         self._threads_to_notify: Collection[int] = ()
         """The native ids of the threads whose program was signalled, until `raise_if_terminated` has run in them."""
+        self._cut_outputs: Collection[int] = ()
+        """The process ids of the programs at the end of whose output `raise_if_terminated` has raised."""
         self.threads: dict[int, HelperThread] = {}
         """The threads that work for an async job, by native id."""
         self.is_ending = False
@@ -69,27 +71,36 @@ class Programs:
         if start is not None and start >= since:
             self._start_times[pid] = start
 
-    def add_started_by_thread(self, native_id: int, seconds: float) -> None:
-        """Add the programs that a thread has started in the last `seconds`. The caller must then signal them."""
+    def add_started_by_thread(self, native_id: int, since: float) -> None:
+        """Add the programs that a thread has started since this `time.monotonic()`. The caller must signal them."""
+        clock_offset = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+        # /proc rounds start times down to a clock tick.
+        since_boot = since + clock_offset - 1 / os.sysconf("SC_CLK_TCK")
         previous_count = len(self._start_times)
         for pid in _children(Path(f"/proc/self/task/{native_id}")):
             # Skip `multiprocessing` workers, because their pool would wait forever for a killed worker's results.
             command = _read(Path(f"/proc/{pid}/cmdline"))
             if command != _read(Path("/proc/self/cmdline")) and b"from multiprocessing." not in command:
-                self.add(pid, time.clock_gettime(time.CLOCK_BOOTTIME) - seconds - 1 / os.sysconf("SC_CLK_TCK"))
+                self.add(pid, since_boot)
         if len(self._start_times) > previous_count:
             self._threads_to_notify = {*self._threads_to_notify, native_id}
 
-    def raise_if_terminated(self, *, is_last_time: bool = True) -> None:
+    def raise_if_terminated(self, pid: int | None = None, *, is_read: bool = False) -> None:
         """Raise an exception if the relay has ended a program of the calling thread.
 
+        That happens once, so that the job's cleanup can use programs. But a library may swallow the exception of a
+        read. So that program's later reads and waits raise again, unless they are part of handling an exception.
+
         Args:
-            is_last_time: let later calls return, so that the job's cleanup can use programs.
+            pid: the program that the thread has waited for or read from, if known.
         """
-        if (native_id := threading.get_native_id()) not in self._threads_to_notify:
-            return
-        if is_last_time:
+        native_id = threading.get_native_id()
+        if native_id in self._threads_to_notify:
             self._threads_to_notify = set(self._threads_to_notify) - {native_id}
+            if is_read and pid is not None:
+                self._cut_outputs = {*self._cut_outputs, pid}
+        elif pid not in self._cut_outputs or sys.exception() is not None:
+            return
         if native_id in self.threads:
             # Other jobs reuse this thread, so raise an ordinary exception that lets `except Exception` roll back.
             raise ChildProcessError("the relay has ended the program, because its job has to stop")
@@ -100,7 +111,7 @@ class Programs:
     def signal(self, signum: int) -> None:
         """Send a signal to the programs and their descendants. Only SIGKILL is sent to a process more than once."""
         for native_id, helper in list(self.threads.items()):
-            self.add_started_by_thread(native_id, time.monotonic() - helper.since)
+            self.add_started_by_thread(native_id, helper.since)
         # Skip programs that already got this signal, because their new children are part of their cleanup.
         pids = [pid for pid in self._running_pids() if signum == signal.SIGKILL or (pid, signum) not in self._signalled]
         for pid in pids:
@@ -135,9 +146,9 @@ def patch_subprocess_waits() -> None:
 
     All functions of `subprocess` wait through `Popen.wait`.
     """
-    for owner, name in ((subprocess.Popen, "wait"), (os, "system")):
-        setattr(owner, name, _wrap_wait(getattr(owner, name)))
     subprocess.Popen.__init__ = _wrap_start(subprocess.Popen.__init__)  # type: ignore[method-assign]
+    subprocess.Popen.wait = _wrap_wait(subprocess.Popen.wait)  # type: ignore[method-assign]
+    os.system = _wrap_wait(os.system)
 
 
 def _wrap_start(start: Callable[..., None]) -> Callable[..., None]:
@@ -146,37 +157,30 @@ def _wrap_start(start: Callable[..., None]) -> Callable[..., None]:
         start(program, *args, **kwargs)
         if PROGRAMS.get() is None:
             return
-        for pipe in filter(None, (program.stdout, program.stderr)):
-            # The layers for text and buffering read through these methods of the raw file.
-            binary = getattr(pipe, "buffer", pipe)
-            raw = getattr(binary, "raw", binary)
-            for name in ("read", "readall", "readinto"):
-                setattr(raw, name, partial(_checked_read, weakref.ref(raw), name))
+        # Only the end raises, because a terminated program may write while it cleans up.
+        on_end = partial(_raise_if_terminated, program.pid, is_read=True)
+        if program.stdout is not None:
+            program.stdout = watch_end(program.stdout, on_end)
+        if program.stderr is not None:
+            program.stderr = watch_end(program.stderr, on_end)
 
     return start_with_checked_pipes
-
-
-def _checked_read(raw: weakref.ref[Any], name: str, *args: Any) -> Any:
-    """Call a method of a pipe's raw file. The reference is weak, or a cycle would keep a forgotten pipe open."""
-    file = raw()
-    result = getattr(type(file), name)(file, *args)
-    # Output before the end is passed on, because the program may be writing it while it cleans up.
-    reads_all = name == "readall" or (name == "read" and args in ((), (-1,), (None,)))
-    is_at_end = reads_all or result in (b"", 0)
-    if is_at_end and (programs := PROGRAMS.get()) is not None:
-        programs.raise_if_terminated(is_last_time=False)
-    return result
 
 
 def _wrap_wait(wait: Callable[..., int]) -> Callable[..., int]:
     @wraps(wait)
     def checked_wait(*args: Any, **kwargs: Any) -> int:
         code = wait(*args, **kwargs)
-        if (programs := PROGRAMS.get()) is not None:
-            programs.raise_if_terminated()
+        # The first argument is a `Popen`, or the command of `os.system`.
+        _raise_if_terminated(getattr(args[0], "pid", None) if args else None)
         return code
 
     return checked_wait
+
+
+def _raise_if_terminated(pid: int | None, *, is_read: bool = False) -> None:
+    if (programs := PROGRAMS.get()) is not None:
+        programs.raise_if_terminated(pid, is_read=is_read)
 
 
 def record_programs(loop: asyncio.AbstractEventLoop) -> None:

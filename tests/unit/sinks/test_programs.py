@@ -1,6 +1,7 @@
 """The pipes of a program that the relay terminates, in a thread that works for a job."""
 
 import gc
+import os
 import signal
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from sinks.local import programs as module
 from sinks.local.programs import PROGRAMS, HelperThread, Programs, patch_subprocess_waits
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the relay finds programs in /proc")
@@ -44,6 +46,60 @@ def test_the_last_output_is_read_and_then_the_read_and_the_wait_raise():
         assert subprocess.check_output(["echo", "cleanup"]) == b"cleanup\n"
 
     in_a_job(work)
+
+
+@pytest.mark.parametrize("options", [{}, {"bufsize": 0}, {"text": True}, {"text": True, "bufsize": 0}], ids=str)
+@pytest.mark.parametrize("read", [list, lambda pipe: pipe.read(), lambda pipe: [pipe.read(9), pipe.read(9)]])
+def test_the_cleanup_after_a_failed_read_runs_whole(options, read):
+    steps = []
+
+    def work(programs):
+        program = subprocess.Popen(["sleep", "600"], stdout=subprocess.PIPE, **options)
+        programs.signal(signal.SIGTERM)
+        try:
+            read(program.stdout)
+        finally:
+            program.stdout.close()
+            steps.append(subprocess.check_output(["echo", "cleanup"]))
+            steps.append(os.system("true"))
+            steps.append(program.wait())
+
+    with pytest.raises(ChildProcessError):
+        in_a_job(work)
+    assert steps == [b"cleanup\n", 0, -signal.SIGTERM]
+
+
+def test_a_program_is_found_although_the_search_is_slow(monkeypatch):
+    def slowly(task, children=module._children):
+        time.sleep(0.2)
+        return children(task)
+
+    def work(programs):
+        with subprocess.Popen(["sleep", "10"]):
+            programs.signal(signal.SIGTERM)
+
+    monkeypatch.setattr(module, "_children", slowly)
+    with pytest.raises(ChildProcessError):
+        in_a_job(work)
+
+
+def test_a_pipe_keeps_its_encoding():
+    def work(_):
+        options = {"encoding": "ascii", "errors": "replace", "stdout": subprocess.PIPE}
+        with subprocess.Popen(["printf", r"a\351\r\n"], **options) as program:
+            return program.stdout.read()
+
+    assert in_a_job(work) == "a\N{REPLACEMENT CHARACTER}\n"
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_a_pipe_stays_open_for_a_method_that_is_all_that_refers_to_it():
+    def work(_):
+        program = subprocess.Popen(["echo", "x"], stdout=subprocess.PIPE, bufsize=0)
+        program.wait()
+        return program.stdout.read
+
+    assert in_a_job(work)() == b"x\n"
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
