@@ -16,6 +16,7 @@ from psycopg import Connection
 from relay.admin import audit, schedules
 from relay.admin.apply_plan import Difference, difference, replaced_since_s, stored_digest
 from relay.admin.consent import NO_CONSENT, Consent, Query, check_consent
+from relay.admin.restore import refuse_former_outbox
 from relay.admin.scope import Scope
 from relay.basics.statements import statement
 from relay.config.settings import UNROUTED, Settings
@@ -171,6 +172,9 @@ def apply(
         # Check without locks first: counting may be slow, and a refusal should not make writers wait.
         check_consent(database.query, changes, consent)
         check_no_stranded_messages(database.query, changes)
+        if changes.newly_ordered:
+            # A conversion updates the messages, after which nothing shows that they are older than a restore.
+            refuse_former_outbox(database)
         work = partial(_apply, database, settings, may_remove, keep_history, unless_replaced, consent)
         changes = retry_for_locks(work, database, on_notice)
     if sinks := [sink for sink in converting_sinks(database) if sink in settings.sinks]:

@@ -8,6 +8,7 @@ change-data pipeline into a new one, a restore of some tables.
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -220,6 +221,34 @@ def test_an_outbox_that_a_restore_has_left_behind_is_found(outbox: Outbox, tmp_p
     outbox.sql("drop schema relay cascade")
     assert restore_over(outbox, tmp_path / "app.dump").returncode == 0
     assert (outbox.count(), "outbox_left_behind" in findings()) == (2, False)
+
+
+@pytest.mark.parametrize("consent", [["--yes"], []])
+def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_undone(outbox, tmp_path, consent):
+    def write(kind, count):
+        outbox.insert(count, kind=kind, key=kind)
+        return outbox.sql("select now()")[0][0].isoformat()
+
+    outbox.configure({"main": {"history": "30d", "order": "none"}})
+    dump_time = write("dumped", 2)
+    run("pg_dump", "-Fc", "-f", tmp_path / "app.dump", outbox.url)
+    outbox.sql("select relay.make_history_table('main', current_date)")
+    restore_time = write("undone", 5)
+    assert restore_over(outbox, tmp_path / "app.dump").returncode == 1
+    write("later", 1)
+
+    assert "relay messages cancel --newer-than DUMP_TIME --older-than RESTORE_TIME\n" in PAGE
+    relay = Command(outbox.url, tmp_path)
+    relay("messages", "cancel", "--newer-than", dump_time, "--older-than", restore_time, *consent, stdin="y\n")
+    assert set(outbox.sql("select kind from relay.outbox")) == {("dumped",), ("later",)}
+
+    outbox.configure({"main": {"history": "30d", "order": "key"}}, applied=False)
+    refused = outbox.run_relay("apply")
+    assert (refused.returncode != 0, refused.stderr) == (True, Facts("a restore has not replaced"))
+    (accept,) = re.findall(r"update relay.outbox .*;", PAGE)
+    outbox.sql(accept)
+    assert outbox.run_relay("apply").returncode == 0
+    assert (outbox.run_relay("run", "--drain").returncode, outbox.count()) == (0, 0)
 
 
 def test_data_alone(postgres: str, outbox: Outbox, tmp_path: Path) -> None:
