@@ -13,6 +13,7 @@ import pytest
 
 from sinks.large_payloads import resolve
 from tests.harness.buckets import extended_client_reads
+from tests.servers import forked
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
 from tests.servers.lasting_s3 import BUCKET
 from tests.servers.moto import KEYS
@@ -30,7 +31,8 @@ select 'made', 'k' || n %% 97,
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-def test_every_message_arrives_in_order_and_byte_for_byte(outbox, kafka, elasticmq, tmp_path):
+def test_every_message_arrives_in_order_and_byte_for_byte(outbox, kafka, elasticmq, tmp_path, monkeypatch):
+    monkeypatch.setattr(forked, "enabled", False)  # A fork's memory would include the libraries of all other sinks.
     port, folder = free_port(), tmp_path / "objects"
     client = {**KEYS, "region_name": "us-east-1", "endpoint_url": f"http://{LOCALHOST}:{port}"}
     queue, topic = elasticmq.new_queue(fifo=True), kafka.new_topic(partitions=3)
