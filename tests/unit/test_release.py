@@ -1,7 +1,10 @@
 """Versions: each commit has its own, CI demands a release, and every file that repeats one agrees. Also the pins."""
 
 import re
+import runpy
 import shutil
+import sys
+import tomllib
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -98,6 +101,15 @@ def test_a_candidate_gets_no_second_entry(tree):
     write_version(tree, "2.0.0rc1")
     with pytest.raises(ValueError, match="rewrite"):
         bump(tree, "2.0.0rc2")
+
+
+def test_a_build_stops_on_a_python_that_is_too_old(monkeypatch):
+    source = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["version"]
+    namespace = runpy.run_path(ROOT / source["path"])
+    assert eval(source["expression"], namespace) == current()
+    monkeypatch.setattr(sys, "version_info", (3, 11, 2))
+    with pytest.raises(SystemExit, match="needs Python 3"):
+        eval(source["expression"], namespace)
 
 
 def test_helm_gets_semantic_versions():

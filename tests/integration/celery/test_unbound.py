@@ -359,7 +359,15 @@ def test_a_session_that_no_variable_reaches_is_joined_and_searched_once(add, eng
             add.delay(number)
         searches.append(variables.call_args_list.count(call("sys")))
     assert written() == []
-    assert 0 < searches[0] == searches[-1]
+    assert searches == [1, 1, 1]
+
+
+def test_a_failed_search_does_not_keep_a_call_from_finding_a_later_session(add, engine, monkeypatch):
+    monkeypatch.setattr(gc, "collect", collect := Mock(wraps=gc.collect))
+    for keep in nested, KEEPERS["local"], KEEPERS["local"]:
+        collect.reset_mock()
+        handle(add, engine, keep, 0)
+    assert not collect.called
 
 
 def nested(session):
