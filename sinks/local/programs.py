@@ -53,8 +53,8 @@ class Programs:
         self._signalled: Collection[tuple[int, int]] = ()
         self._threads_to_notify: Collection[int] = ()
         """The native ids of the threads whose program was signalled, until `raise_if_terminated` has run in them."""
-        self._cut_outputs: Collection[int] = ()
-        """The process ids of the programs at the end of whose output `raise_if_terminated` has raised."""
+        self._cut_outputs: dict[int | None, int] = {}
+        """For each program at the end of whose output a read has raised, the `id` of `sys.exception()` before that."""
         self.threads: dict[int, HelperThread] = {}
         """The threads that work for an async job, by native id."""
         self.is_ending = False
@@ -89,7 +89,7 @@ class Programs:
         """Raise an exception if the relay has ended a program of the calling thread.
 
         That happens once, so that the job's cleanup can use programs. But a library may swallow the exception of a
-        read. So that program's later reads and waits raise again, unless they are part of handling an exception.
+        read. So that program's later reads and waits raise again, unless they are part of handling a new exception.
 
         Args:
             pid: the program that the thread has waited for or read from, if known.
@@ -97,9 +97,9 @@ class Programs:
         native_id = threading.get_native_id()
         if native_id in self._threads_to_notify:
             self._threads_to_notify = set(self._threads_to_notify) - {native_id}
-            if is_read and pid is not None:
-                self._cut_outputs = {*self._cut_outputs, pid}
-        elif pid not in self._cut_outputs or sys.exception() is not None:
+            if is_read:
+                self._cut_outputs[pid] = id(sys.exception())
+        elif self._cut_outputs.get(pid) != id(sys.exception()):
             return
         if native_id in self.threads:
             # Other jobs reuse this thread, so raise an ordinary exception that lets `except Exception` roll back.
@@ -153,16 +153,18 @@ def patch_subprocess_waits() -> None:
 
 def _wrap_start(start: Callable[..., None]) -> Callable[..., None]:
     @wraps(start)
-    def start_with_checked_pipes(program: subprocess.Popen[Any], /, *args: Any, **kwargs: Any) -> None:
-        start(program, *args, **kwargs)
+    def start_with_checked_pipes(
+        program: subprocess.Popen[Any], /, args: Any, bufsize: int | None = -1, *others: Any, **options: Any
+    ) -> None:
+        start(program, args, bufsize, *others, **options)
         if PROGRAMS.get() is None:
             return
         # Only the end raises, because a terminated program may write while it cleans up.
         on_end = partial(_raise_if_terminated, program.pid, is_read=True)
         if program.stdout is not None:
-            program.stdout = watch_end(program.stdout, on_end)
+            program.stdout = watch_end(program.stdout, bufsize, on_end)
         if program.stderr is not None:
-            program.stderr = watch_end(program.stderr, on_end)
+            program.stderr = watch_end(program.stderr, bufsize, on_end)
 
     return start_with_checked_pipes
 

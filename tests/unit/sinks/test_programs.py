@@ -69,6 +69,29 @@ def test_the_cleanup_after_a_failed_read_runs_whole(options, read):
     assert steps == [b"cleanup\n", 0, -signal.SIGTERM]
 
 
+def test_a_swallowed_read_of_stderr_is_noticed_in_a_fallback():
+    def work(programs):
+        try:
+            raise KeyError
+        except KeyError:
+            program = subprocess.Popen(["sleep", "10"], stderr=subprocess.PIPE)
+            programs.signal(signal.SIGTERM)
+            with program.stderr as pipe, pytest.raises(ChildProcessError):
+                pipe.read()
+            with pytest.raises(ChildProcessError):
+                program.wait()
+
+    in_a_job(work)
+
+
+def test_a_pipe_keeps_the_size_of_its_buffer():
+    def work(_):
+        with subprocess.Popen(["printf", "abcd"], 2, stdout=subprocess.PIPE) as program:
+            return program.stdout.peek()
+
+    assert in_a_job(work) == b"ab"
+
+
 def test_a_program_is_found_although_the_search_is_slow(monkeypatch):
     def slowly(task, children=module._children):
         time.sleep(0.2)
