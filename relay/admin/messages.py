@@ -162,9 +162,6 @@ def count(database: Database, filters: Filters) -> tuple[int, Filters]:
 
 def written_by_now(database: Database, filters: Filters) -> Filters:
     """Return a copy of `filters` that excludes messages written from now on."""
-    if database.query(statement("admin/restore/has_stale_ids"))[0][0]:
-        # A restore has set the sequence back, so only a scan finds the highest id.
-        return count(database, filters)[1]
     return replace(filters, last=database.query(statement("claims/claims/last_id"))[0][0])
 
 

@@ -38,7 +38,9 @@ def convert(database: Database, sinks: Sequence[str], on_notice: NoticeCallback)
         wait_s = min(conversion.wait_s for conversion in conversions)
         if wait_s >= 1:
             names = ", ".join(f'sink "{conversion.sink}"' for conversion in conversions)
-            on_notice(f"still converting {names}: this waits for any transaction that has locked an unmoved message")
+            on_notice(
+                f"still converting {names}: this waits for any transaction that has locked an unconverted message"
+            )
         time.sleep(wait_s)
 
 

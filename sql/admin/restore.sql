@@ -1,8 +1,5 @@
 -- Repairs after a restore or a logical replication, which leave routes uncompiled and sequences behind.
 
--- name: has_stale_ids
-select is_behind from relay.restored
-
 -- name: find_problems
 with lagging as materialized (select owner from relay.lagging_sequences())
 select is_uncompiled, is_behind or 'outbox' in (table lagging), exists (select from lagging where owner <> 'outbox')

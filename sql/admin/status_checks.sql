@@ -101,7 +101,8 @@ with table_ages as (
    where d.classid = 'pg_class'::regclass and d.objid in ('relay.outbox'::regclass, 'relay.migrations'::regclass)
      and d.refclassid = 'pg_namespace'::regclass
 )
-select 'a restore has not replaced relay.outbox, which still has messages from before it; drop the schema, and restore again',
+select 'a restore has not replaced relay.outbox, which still has messages from before it; to keep later writes, see '
+       'relay docs operations/backup-restore.md; otherwise drop the schema, and restore again',
        'drop schema relay cascade;'
   from table_ages
  where case when table_ages.outbox > table_ages.other_tables

@@ -13,6 +13,7 @@ import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
@@ -28,6 +29,7 @@ from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import find_programs, migrate, new_database
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "backup-restore.md").read_text(encoding="utf-8")
+INDEXES = "select indexdef from pg_indexes where schemaname = 'relay' and tablename = 'outbox' order by 1"
 COUNT_DDL = """
 create sequence public.ddl;
 create function public.count_ddl() returns event_trigger language plpgsql
@@ -223,32 +225,36 @@ def test_an_outbox_that_a_restore_has_left_behind_is_found(outbox: Outbox, tmp_p
     assert (outbox.count(), "outbox_left_behind" in findings()) == (2, False)
 
 
-@pytest.mark.parametrize("consent", [["--yes"], []])
-def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_undone(outbox, tmp_path, consent):
-    def write(kind, count):
-        outbox.insert(count, kind=kind, key=kind)
-        return outbox.sql("select now()")[0][0].isoformat()
+def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_undone(outbox, tmp_path):
+    def write(kind, on=outbox.sql):
+        on(
+            "insert into relay.outbox (kind, key, payload, dedupe_key, run_at) "
+            f"values ('{kind}', 'a', '1', '{kind}', null), ('{kind}', 'b', '2', null, '2999-01-01')"
+        )
 
     outbox.configure({"main": {"history": "30d", "order": "none"}})
-    dump_time = write("dumped", 2)
-    run("pg_dump", "-Fc", "-f", tmp_path / "app.dump", outbox.url)
+    indexes = outbox.sql(INDEXES)
+    write("dumped")
+    with psycopg.connect(outbox.url) as writer:
+        write("committed after the dump", writer.execute)
+        run("pg_dump", "-Fc", "-f", tmp_path / "app.dump", outbox.url)
     outbox.sql("select relay.make_history_table('main', current_date)")
-    restore_time = write("undone", 5)
+    write("undone")
     assert restore_over(outbox, tmp_path / "app.dump").returncode == 1
-    write("later", 1)
-
-    assert "relay messages cancel --newer-than DUMP_TIME --older-than RESTORE_TIME\n" in PAGE
-    relay = Command(outbox.url, tmp_path)
-    relay("messages", "cancel", "--newer-than", dump_time, "--older-than", restore_time, *consent, stdin="y\n")
-    assert set(outbox.sql("select kind from relay.outbox")) == {("dumped",), ("later",)}
+    write("later")
 
     outbox.configure({"main": {"history": "30d", "order": "key"}}, applied=False)
     refused = outbox.run_relay("apply")
-    assert (refused.returncode != 0, refused.stderr) == (True, Facts("a restore has not replaced"))
-    (accept,) = re.findall(r"update relay.outbox .*;", PAGE)
-    outbox.sql(accept)
-    assert outbox.run_relay("apply").returncode == 0
-    assert (outbox.run_relay("run", "--drain").returncode, outbox.count()) == (0, 0)
+    assert (refused.returncode, refused.stderr) == (1, Facts("a restore has not replaced ... backup-restore.md"))
+    (delete,) = re.findall(r"delete from relay.outbox\s+where age[^;]+", PAGE)
+    outbox.sql(delete)
+    assert outbox.sql("select kind, count(*) from relay.outbox group by 1 order by 1") == [("dumped", 2), ("later", 2)]
+    (options,) = re.findall(r"pg_restore (.* outbox_dedupe) -d", PAGE)
+    run("pg_restore", *options.split(), "-d", outbox.url, tmp_path / "app.dump")
+    for command in ("migrate", "apply"):
+        assert outbox.run_relay(command).returncode == 0
+    assert outbox.sql(INDEXES) == indexes
+    assert (outbox.run_relay("run", "--drain").returncode, outbox.count()) == (0, 2)
 
 
 def test_data_alone(postgres: str, outbox: Outbox, tmp_path: Path) -> None:
