@@ -24,7 +24,7 @@ from relay.demo.playground import MAX_LOG_BYTES, MAX_PENDING
 from tests.harness.facts import Facts
 from tests.harness.installations import Installation, build_wheel, copy_checkout
 from tests.servers.base import wait_until
-from tests.servers.pythons import DEBIAN_SUITES, find_python
+from tests.servers.pythons import PYTHON_VERSIONS, find_python
 from tests.servers.redis import DEFAULT_VERSION, find_redis
 
 pytestmark = pytest.mark.timeout(900)
@@ -101,7 +101,7 @@ def check_adds_up(output: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "python", [pytest.param(None, id="this"), *(pytest.param(one, marks=pytest.mark.long) for one in DEBIAN_SUITES)]
+    "python", [pytest.param(None, id="this"), *(pytest.param(one, marks=pytest.mark.long) for one in PYTHON_VERSIONS)]
 )
 def test_adds_up_from_an_installed_package(python: str | None, folder: Path, tmp_path: Path) -> None:
     installation = Installation(tmp_path / "venv", find_python(python) if python else sys.executable)

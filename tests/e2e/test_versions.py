@@ -12,14 +12,14 @@ from packaging.version import Version
 
 from tests.harness.installations import EXTRAS, PYPROJECT, ROOT, UV, Installation
 from tests.servers import rabbitmq
-from tests.servers.pythons import DEBIAN_SUITES, find_python
+from tests.servers.pythons import PYTHON_VERSIONS, find_python
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 PYTHONS = [
     line.rpartition(" ")[2] for line in PYPROJECT["project"]["classifiers"] if line.startswith("Programming Language")
 ]
-NEWEST = max(DEBIAN_SUITES, key=Version)
+NEWEST = max(PYTHON_VERSIONS, key=Version)
 TOGETHER = [extra for extra in EXTRAS if extra != "bullmq"]
 """The extra bullmq rules out the lowest redis, and the dev group's pgqueuer, so it has an environment of its own."""
 EVERYTHING = f"{ROOT}[{','.join(TOGETHER)}]"

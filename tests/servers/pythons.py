@@ -1,17 +1,15 @@
-"""Versions of Python besides the one that runs the tests, unpacked from Debian, and environments of applications."""
+"""Versions of Python besides the one that runs the tests, from conda-forge, and environments of applications."""
 
 from __future__ import annotations
 
 import hashlib
-import shlex
 import sys
 from pathlib import Path
 
 from tests.servers.base import cache_dir, downloads, locked
-from tests.servers.debian import debian_root, loaded
-from tests.servers.packages import run_quietly
+from tests.servers.packages import conda_program, run_quietly
 
-DEBIAN_SUITES = {"3.14": "sid", "3.15": "sid"}
+PYTHON_VERSIONS = ("3.14", "3.15")
 
 
 def find_python(version: str) -> Path:
@@ -20,18 +18,7 @@ def find_python(version: str) -> Path:
     Raises:
         ServerUnavailable: it cannot be had here.
     """
-    # Wheels expect the C++ library and the time zones from the system.
-    root = debian_root(DEBIAN_SUITES[version], f"python{version}", "libstdc++6", "tzdata")
-    *loader, program = loaded(root, f"/usr/bin/python{version}")
-    # Python finds its library, its virtual environment and `sys.executable` by the name under which it was called.
-    script = root / "usr" / "bin" / "python"
-    with locked("pythons"):
-        if not script.exists():
-            script.write_text(f'#!/bin/sh\nexec {shlex.join(loader)} --argv0 "$0" {shlex.quote(program)} "$@"\n')
-            script.chmod(0o755)
-        if not (alias := script.with_name("python3")).exists():  # The README's commands use this name.
-            alias.symlink_to(script.name)
-    return script
+    return conda_program("python", "python", version)
 
 
 @downloads

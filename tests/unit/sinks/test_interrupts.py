@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.interrupted import CHECKS
-from tests.servers.pythons import DEBIAN_SUITES, find_python
+from tests.servers.pythons import PYTHON_VERSIONS, find_python
 
 ROOT = Path(__file__).parents[3]
 
@@ -21,7 +21,7 @@ def test_with_this_python(check):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", DEBIAN_SUITES)
+@pytest.mark.parametrize("version", PYTHON_VERSIONS)
 def test_with_each_python(version):
     """Each has its own bytecode."""
     python = find_python(version)
