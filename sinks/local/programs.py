@@ -45,7 +45,15 @@ class HelperThread(NamedTuple):
 class Programs:
     """The programs and helper threads of one job."""
 
-    __slots__ = ("_cut_outputs", "_signalled", "_start_times", "_threads_to_notify", "is_ending", "threads")
+    __slots__ = (
+        "_cut_outputs",
+        "_notified_during",
+        "_signalled",
+        "_start_times",
+        "_threads_to_notify",
+        "is_ending",
+        "threads",
+    )
 
     def __init__(self) -> None:
         self._start_times: dict[int, float] = {}
@@ -53,8 +61,10 @@ class Programs:
         self._signalled: Collection[tuple[int, int]] = ()
         self._threads_to_notify: Collection[int] = ()
         """The native ids of the threads whose program was signalled, until `raise_if_terminated` has run in them."""
-        self._cut_outputs: dict[int | None, int] = {}
-        """For each program at the end of whose output a read has raised, the `id` of `sys.exception()` before that."""
+        self._notified_during: dict[int, int] = {}
+        """For each thread that `raise_if_terminated` has notified, the `id` of `sys.exception()` at that moment."""
+        self._cut_outputs: Collection[int | None] = ()
+        """The process ids of the programs at the end of whose output a read has raised."""
         self.threads: dict[int, HelperThread] = {}
         """The threads that work for an async job, by native id."""
         self.is_ending = False
@@ -88,8 +98,9 @@ class Programs:
     def raise_if_terminated(self, pid: int | None = None, *, is_read: bool = False) -> None:
         """Raise an exception if the relay has ended a program of the calling thread.
 
-        That happens once, so that the job's cleanup can use programs. But a library may swallow the exception of a
-        read. So that program's later reads and waits raise again, unless they are part of handling a new exception.
+        That happens once, so that the job's cleanup can use programs. But a job or a library may swallow the exception
+        and read on. So the end of any terminated program's output raises too, and so does the later wait for that
+        program, unless they are part of handling a new exception.
 
         Args:
             pid: the program that the thread has waited for or read from, if known.
@@ -97,10 +108,14 @@ class Programs:
         native_id = threading.get_native_id()
         if native_id in self._threads_to_notify:
             self._threads_to_notify = set(self._threads_to_notify) - {native_id}
-            if is_read:
-                self._cut_outputs[pid] = id(sys.exception())
-        elif self._cut_outputs.get(pid) != id(sys.exception()):
-            return
+            self._notified_during[native_id] = id(sys.exception())
+        else:
+            has_gone_on = self._notified_during.get(native_id) == id(sys.exception())
+            incomplete_pids = {signalled for signalled, _ in self._signalled} if is_read else self._cut_outputs
+            if not (has_gone_on and pid in incomplete_pids):
+                return
+        if is_read:
+            self._cut_outputs = {*self._cut_outputs, pid}
         if native_id in self.threads:
             # Other jobs reuse this thread, so raise an ordinary exception that lets `except Exception` roll back.
             raise ChildProcessError("the relay has ended the program, because its job has to stop")
@@ -127,7 +142,7 @@ class Programs:
 
     def end(self, deadline: float) -> None:
         """Wait until the programs and threads have ended. At `deadline`, a `time.monotonic()`, kill the programs."""
-        while self._running_pids() and time.monotonic() < deadline:
+        while (self.threads or self._running_pids()) and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)
         self.signal(signal.SIGKILL)
         while self.threads:

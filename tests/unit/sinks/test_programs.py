@@ -84,6 +84,31 @@ def test_a_swallowed_read_of_stderr_is_noticed_in_a_fallback():
     in_a_job(work)
 
 
+def test_the_output_of_each_terminated_program_raises():
+    def work(programs):
+        started = [subprocess.Popen(["sleep", "10"], stdout=subprocess.PIPE) for _ in range(2)]
+        programs.signal(signal.SIGTERM)
+        for program in started:
+            with pytest.raises(ChildProcessError), program:
+                program.stdout.read()
+        assert subprocess.check_output(["echo", "cleanup"]) == b"cleanup\n"
+
+    in_a_job(work)
+
+
+def test_a_program_of_a_threads_cleanup_is_not_killed_before_the_deadline():
+    def work(programs):
+        with ThreadPoolExecutor(1) as relay:
+            try:
+                with subprocess.Popen(["sleep", "0.5"]) as cleanup:
+                    relay.submit(programs.end, time.monotonic() + 600)
+            finally:
+                programs.threads.clear()
+        return cleanup.returncode
+
+    assert in_a_job(work) == 0
+
+
 def test_a_pipe_keeps_the_size_of_its_buffer():
     def work(_):
         with subprocess.Popen(["printf", "abcd"], 2, stdout=subprocess.PIPE) as program:
