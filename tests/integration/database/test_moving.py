@@ -233,26 +233,34 @@ def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_und
         )
 
     outbox.configure({"main": {"history": "30d", "order": "none"}})
+    (delete,) = re.findall(r"delete from relay.outbox\s+using[^;]+", PAGE)
     indexes = outbox.sql(INDEXES)
     write("dumped")
     with psycopg.connect(outbox.url) as writer:
         write("committed after the dump", writer.execute)
         run("pg_dump", "-Fc", "-f", tmp_path / "app.dump", outbox.url)
     outbox.sql("select relay.make_history_table('main', current_date)")
+    dump_time = datetime.now(UTC).isoformat()
     write("undone")
+    write("retried")
+    assert outbox.sql(delete) == []
+    restore_time = datetime.now(UTC).isoformat()
     assert restore_over(outbox, tmp_path / "app.dump").returncode == 1
     write("later")
+    outbox.sql("update relay.outbox set attempts = 1 where kind = 'retried'")
 
     outbox.configure({"main": {"history": "30d", "order": "key"}}, applied=False)
     refused = outbox.run_relay("apply")
     assert (refused.returncode, refused.stderr) == (1, Facts("a restore has not replaced ... backup-restore.md"))
-    (delete,) = re.findall(r"delete from relay.outbox\s+where age[^;]+", PAGE)
     outbox.sql(delete)
-    assert outbox.sql("select kind, count(*) from relay.outbox group by 1 order by 1") == [("dumped", 2), ("later", 2)]
     (options,) = re.findall(r"pg_restore (.* outbox_dedupe) -d", PAGE)
     run("pg_restore", *options.split(), "-d", outbox.url, tmp_path / "app.dump")
     for command in ("migrate", "apply"):
         assert outbox.run_relay(command).returncode == 0
+    (cancel,) = re.findall(r"relay (messages cancel .* RESTORE_TIME)", PAGE)
+    cancel = cancel.replace("DUMP_TIME", dump_time).replace("RESTORE_TIME", restore_time)
+    assert outbox.run_relay(*cancel.split(), "--yes").returncode == 0
+    assert outbox.sql("select kind, count(*) from relay.outbox group by 1 order by 1") == [("dumped", 2), ("later", 2)]
     assert outbox.sql(INDEXES) == indexes
     assert (outbox.run_relay("run", "--drain").returncode, outbox.count()) == (0, 2)
 
