@@ -14,8 +14,8 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaExcepti
 from confluent_kafka.admin import AdminClient
 
 from sinks.base import SinkConfig, SinkUnavailable
-from sinks.kafka.client import POLL_INTERVAL_S
-from sinks.kafka.errors import as_outage, describe, library_log
+from sinks.kafka.client import POLL_INTERVAL_S, Deadline
+from sinks.kafka.errors import as_outage, describe, error_of, library_log
 from sinks.kafka.groups import GroupReader
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.records import MESSAGE_ID
@@ -30,6 +30,17 @@ TYPE_INTERVAL_S: Final = 5.0
 """The seconds between checks of whether a group without commits is a share group. Each check queries every broker."""
 ID_HEADERS: Final = {"raw": MESSAGE_ID, "debezium": "id", "cloudevents": "ce_id", "cloudevents-structured": "ce_id"}
 """For each envelope, the name of the record header that holds the `message_id`."""
+_LEADER_CHANGING: Final = frozenset(
+    {
+        "FENCED_LEADER_EPOCH",
+        "LEADER_NOT_AVAILABLE",
+        "NOT_LEADER_FOR_PARTITION",
+        "UNKNOWN_LEADER_EPOCH",
+        "UNKNOWN_TOPIC_OR_PART",
+        "_UNKNOWN_PARTITION",
+    }
+)
+"""The error codes of a partition whose topic was just created, or whose leader is changing."""
 _STRUCTURED_ID: Final = re.compile(rb'\{"specversion":"1.0","id":"([^"]*)"')
 
 
@@ -67,6 +78,20 @@ def watermarks(consumer: Consumer, partition: TopicPartition, timeout: float) ->
             f"topic {partition.topic}: partition {partition.partition} reports no offsets", unknown=False
         )
     return low, high
+
+
+def await_end(consumer: Consumer, partition: TopicPartition, deadline: Deadline) -> int:
+    """Return a partition's end offset, as `watermarks` does. Ask again while its topic is new or its leader changes."""
+    while True:
+        try:
+            return watermarks(consumer, partition, max(0.1, deadline.left))[1]
+        except SinkUnavailable:  # Under load, Kafka can report a negative offset for a new topic.
+            if deadline.over:
+                raise
+        except KafkaException as error:
+            if deadline.over or error_of(error).name() not in _LEADER_CHANGING:
+                raise
+        time.sleep(deadline.slice())
 
 
 class TopicReader:

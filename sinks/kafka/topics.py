@@ -15,8 +15,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from confluent_kafka import KafkaError, KafkaException, TopicCollection, TopicPartition
-from confluent_kafka.admin import AclOperation, AdminClient, ConfigResource, NewTopic, OffsetSpec, ResourceType
+from confluent_kafka import KafkaError, KafkaException, TopicCollection
+from confluent_kafka.admin import AclOperation, AdminClient, ConfigResource, NewTopic, ResourceType
 
 from sinks.base import SinkUnavailable
 from sinks.kafka.batch_state import BatchState
@@ -41,9 +41,6 @@ _REPLICATION_ERRORS: Final = frozenset(
 )
 """The errors after which a topic may still be created with the cluster's default replication factor."""
 _NO_ANSWER: Final = frozenset({"_TIMED_OUT", "_TRANSPORT", "_ALL_BROKERS_DOWN", "_DESTROY"})
-_NO_LEADER: Final = frozenset({"NOT_LEADER_FOR_PARTITION", "LEADER_NOT_AVAILABLE", "UNKNOWN_TOPIC_OR_PART"})
-_LEADER_CHANGING: Final = _NO_LEADER | {"UNKNOWN_LEADER_EPOCH", "FENCED_LEADER_EPOCH"}
-"""The error codes of a partition whose topic was just created, or whose leader is changing."""
 
 
 class TopicInfo(NamedTuple):
@@ -142,23 +139,6 @@ class Admin:
             log.info("configuration of topic %s is not known: %s", name, error, code="kafka_topic_unknown")
             return None
         return {option: str(entry.value) for option, entry in settings.items()}
-
-    def end(self, topic: str, partition: int, deadline: Deadline) -> int:
-        """Return a partition's end offset: its last record's plus one. Raises `SinkUnavailable` if unknown."""
-        topic_partition = TopicPartition(topic, partition)
-        query = {topic_partition: OffsetSpec.latest()}  # type: ignore[no-untyped-call]
-        while True:
-            try:
-                futures = self._admin().list_offsets(query, request_timeout=_request_timeout(deadline))
-                offset = int(await_result(futures[topic_partition], deadline).offset)
-                if offset < 0:
-                    # Under load, Kafka can return a negative offset without an error for a newly created topic.
-                    raise KafkaException(KafkaError(KafkaError.LEADER_NOT_AVAILABLE))
-                return offset
-            except KafkaException as error:
-                if error_of(error).name() not in _LEADER_CHANGING or deadline.over:
-                    raise SinkUnavailable(f"topic {topic}: {describe(error_of(error))}", unknown=False) from error
-                self.wait(deadline)
 
     def _admin(self) -> AdminClient:
         if self._client is None:

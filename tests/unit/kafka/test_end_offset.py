@@ -1,0 +1,58 @@
+"""The request for a partition's end offset is retried while the topic is new or its leader changes."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from confluent_kafka import KafkaError, KafkaException
+
+from sinks.base import SinkUnavailable, never
+from sinks.kafka import reader
+from sinks.kafka.claim_log import ClaimLog
+from sinks.kafka.client import Deadline
+
+
+@pytest.fixture
+def end(monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Gives the end of a claim log whose consumer answers with errors first, then with offsets, and then with 7."""
+
+    def ask(*codes: int, offsets: tuple[int, ...] = (), seconds: float = 30) -> int:
+        errors = [KafkaException(KafkaError(code)) for code in codes]
+        consumer = Mock()
+        consumer.get_watermark_offsets.side_effect = [*errors, *((0, offset) for offset in (*offsets, 7))]
+        monkeypatch.setattr(reader, "Consumer", Mock(return_value=consumer))
+        # There is no admin client, because its request for offsets can crash the process.
+        return ClaimLog(None, {}, "claims").write_position(None, Deadline(seconds, never)).offset
+
+    return ask
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        KafkaError.NOT_LEADER_FOR_PARTITION,
+        KafkaError.LEADER_NOT_AVAILABLE,
+        KafkaError.UNKNOWN_TOPIC_OR_PART,
+        KafkaError.UNKNOWN_LEADER_EPOCH,
+        KafkaError.FENCED_LEADER_EPOCH,
+        KafkaError._UNKNOWN_PARTITION,
+    ],
+)
+def test_end_is_asked_again_while_the_leader_changes(end: Any, code: int) -> None:
+    assert end(code) == 7
+
+
+def test_a_negative_end_is_no_answer(end: Any) -> None:
+    """A token with that offset leads past the end of the claim log, so its messages would be sent twice."""
+    assert end(offsets=(-1, -1001)) == 7
+    with pytest.raises(SinkUnavailable, match="reports no offsets"):
+        end(offsets=(-1,), seconds=0)
+
+
+def test_end_that_may_not_be_known_is_an_outage(end: Any) -> None:
+    with pytest.raises(SinkUnavailable, match="TOPIC_AUTHORIZATION_FAILED"):
+        end(KafkaError.TOPIC_AUTHORIZATION_FAILED)
+    with pytest.raises(SinkUnavailable, match=r"topic claims: .*LEADER_NOT_AVAILABLE"):
+        end(KafkaError.LEADER_NOT_AVAILABLE, seconds=0)
