@@ -150,8 +150,13 @@ def write(app: Any, sends: Sequence[Send], *, standalone: bool) -> None:
     if standalone:
         send_standalone(sends)
         return
-    _refuse_other_django_transaction(app)
-    if tasks := _tasks_to_join(app):
+    conn = current(app)
+    if is_alias(conn):
+        _refuse_other_django_transaction(conn)
+    tasks = _tasks_to_join(app)
+    if tasks is None and bound() is None and not is_alias(conn):
+        _refuse_other_django_transaction(None)
+    if tasks:
         if outbox_sends := [send for send in sends if not send.bypass_reason]:
             tasks.add(outbox_sends)
         if broker_sends := [send for send in sends if send.bypass_reason]:
@@ -185,15 +190,9 @@ def _tasks_to_join(app: Any) -> Tasks | None:
     return tasks
 
 
-def _refuse_other_django_transaction(app: Any) -> None:
-    if not uses_django() or "django.db" not in sys.modules:
-        return
-    remedy = "send it in `with relay.celery.bind({}):`"
-    conn = current(app)
-    if is_alias(conn):
-        refuse_other_transaction(conn, remedy)
-    elif bound() is None and in_transaction(app) is None:
-        refuse_other_transaction(None, remedy)
+def _refuse_other_django_transaction(alias: str | None) -> None:
+    if uses_django() and "django.db" in sys.modules:
+        refuse_other_transaction(alias, "send it in `with relay.celery.bind({}):`")
 
 
 def tasks_of(conn: Any) -> Tasks:

@@ -23,6 +23,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from relay import UsageError
 from relay.celery import asend, bind, references
 from tests.harness.orm_models import Base, Order
+from tests.harness.orm_writers import django_database
 
 IN_THE_ORDERS_TRANSACTION = "select payload->0->0 from relay.outbox o join orders on o.xmin = orders.xmin order by o.id"
 
@@ -345,7 +346,7 @@ def test_a_task_waits_for_the_collection_of_another_thread(add, engine, written,
     assert written() == [1]
 
 
-def test_a_session_that_no_variable_reaches_is_joined_and_searched_once(add, engine, written, monkeypatch):
+def test_a_session_that_no_variable_reaches_is_joined_and_searched_once(add, engine, outbox, written, monkeypatch):
     @contextmanager
     def new_order():
         with orm.Session(engine) as session:
@@ -354,10 +355,11 @@ def test_a_session_that_no_variable_reaches_is_joined_and_searched_once(add, eng
 
     monkeypatch.setattr(references, "_variables", variables := Mock(wraps=references._variables))
     searches = []
-    for number in range(3):
-        with new_order():
-            add.delay(number)
-        searches.append(variables.call_args_list.count(call("sys")))
+    with django_database(outbox.url, "default"):  # The check for Django's transactions needs no search of its own.
+        for number in range(3):
+            with new_order():
+                add.delay(number)
+            searches.append(variables.call_args_list.count(call("sys")))
     assert written() == []
     assert searches == [1, 1, 1]
 
