@@ -45,24 +45,15 @@ class HelperThread(NamedTuple):
 class Programs:
     """The programs and helper threads of one job."""
 
-    __slots__ = (
-        "_cut_outputs",
-        "_notified_during",
-        "_signalled",
-        "_start_times",
-        "_threads_to_notify",
-        "is_ending",
-        "threads",
-    )
+    __slots__ = ("_cut_outputs", "_notified_during", "_signalled", "_start_times", "is_ending", "threads")
 
     def __init__(self) -> None:
         self._start_times: dict[int, float] = {}
         """The start time of each program by process id, to detect an id that a later process has reused."""
         self._signalled: Collection[tuple[int, int]] = ()
-        self._threads_to_notify: Collection[int] = ()
-        """The native ids of the threads whose program was signalled, until `raise_if_terminated` has run in them."""
-        self._notified_during: dict[int, int] = {}
-        """For each thread that `raise_if_terminated` has notified, the `id` of `sys.exception()` at that moment."""
+        self._notified_during: dict[int, int | None] = {}
+        """For each thread whose program was signalled, by native id, the `id` of `sys.exception()` at the moment when
+        `raise_if_terminated` notified it. None until then."""
         self._cut_outputs: Collection[int | None] = ()
         """The process ids of the programs at the end of whose output a read has raised."""
         self.threads: dict[int, HelperThread] = {}
@@ -83,6 +74,8 @@ class Programs:
 
     def add_started_by_thread(self, native_id: int, since: float) -> None:
         """Add the programs that a thread has started since this `time.monotonic()`. The caller must signal them."""
+        if sys.platform != "linux":
+            return
         clock_offset = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
         # /proc rounds start times down to a clock tick.
         since_boot = since + clock_offset - 1 / os.sysconf("SC_CLK_TCK")
@@ -93,7 +86,7 @@ class Programs:
             if command != _read(Path("/proc/self/cmdline")) and b"from multiprocessing." not in command:
                 self.add(pid, since_boot)
         if len(self._start_times) > previous_count:
-            self._threads_to_notify = {*self._threads_to_notify, native_id}
+            self._notified_during[native_id] = None
 
     def raise_if_terminated(self, pid: int | None = None, *, is_read: bool = False) -> None:
         """Raise an exception if the relay has ended a program of the calling thread.
@@ -106,11 +99,12 @@ class Programs:
             pid: the program that the thread has waited for or read from, if known.
         """
         native_id = threading.get_native_id()
-        if native_id in self._threads_to_notify:
-            self._threads_to_notify = set(self._threads_to_notify) - {native_id}
+        if native_id not in self._notified_during:
+            return
+        if self._notified_during[native_id] is None:
             self._notified_during[native_id] = id(sys.exception())
         else:
-            has_gone_on = self._notified_during.get(native_id) == id(sys.exception())
+            has_gone_on = self._notified_during[native_id] == id(sys.exception())
             incomplete_pids = {signalled for signalled, _ in self._signalled} if is_read else self._cut_outputs
             if not (has_gone_on and pid in incomplete_pids):
                 return

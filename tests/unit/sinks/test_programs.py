@@ -131,6 +131,17 @@ def test_a_program_is_found_although_the_search_is_slow(monkeypatch):
         in_a_job(work)
 
 
+def test_a_job_is_stopped_on_a_system_without_the_clock_of_linux(monkeypatch):
+    def work(programs):
+        with monkeypatch.context() as macos:
+            macos.setattr(sys, "platform", "darwin")
+            macos.delattr(time, "CLOCK_BOOTTIME")
+            programs.signal(signal.SIGTERM)
+        return programs.has_signalled_any
+
+    assert in_a_job(work) is False
+
+
 def test_a_pipe_keeps_its_encoding():
     def work(_):
         options = {"encoding": "ascii", "errors": "replace", "stdout": subprocess.PIPE}
