@@ -29,6 +29,7 @@ from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import find_programs, migrate, new_database
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "backup-restore.md").read_text(encoding="utf-8")
+(DELETE_LEFT_BEHIND,) = re.findall(r"delete from relay.outbox\s+using[^;]+", PAGE)
 INDEXES = "select indexdef from pg_indexes where schemaname = 'relay' and tablename = 'outbox' order by 1"
 COUNT_DDL = """
 create sequence public.ddl;
@@ -233,7 +234,6 @@ def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_und
         )
 
     outbox.configure({"main": {"history": "30d", "order": "none"}})
-    (delete,) = re.findall(r"delete from relay.outbox\s+using[^;]+", PAGE)
     indexes = outbox.sql(INDEXES)
     write("dumped")
     with psycopg.connect(outbox.url) as writer:
@@ -243,7 +243,7 @@ def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_und
     dump_time = datetime.now(UTC).isoformat()
     write("undone")
     write("retried")
-    assert outbox.sql(delete) == []
+    assert outbox.sql(DELETE_LEFT_BEHIND) == []
     restore_time = datetime.now(UTC).isoformat()
     assert restore_over(outbox, tmp_path / "app.dump").returncode == 1
     write("later")
@@ -252,17 +252,28 @@ def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_und
     outbox.configure({"main": {"history": "30d", "order": "key"}}, applied=False)
     refused = outbox.run_relay("apply")
     assert (refused.returncode, refused.stderr) == (1, Facts("a restore has not replaced ... backup-restore.md"))
-    outbox.sql(delete)
+    outbox.sql(DELETE_LEFT_BEHIND)
     (options,) = re.findall(r"pg_restore (.* outbox_dedupe) -d", PAGE)
     run("pg_restore", *options.split(), "-d", outbox.url, tmp_path / "app.dump")
     for command in ("migrate", "apply"):
         assert outbox.run_relay(command).returncode == 0
     (cancel,) = re.findall(r"relay (messages cancel .* RESTORE_TIME)", PAGE)
     cancel = cancel.replace("DUMP_TIME", dump_time).replace("RESTORE_TIME", restore_time)
-    assert outbox.run_relay(*cancel.split(), "--yes").returncode == 0
+    for flag in "--dry-run", "--yes":
+        assert outbox.run_relay(*cancel.split(), flag).returncode == 0
     assert outbox.sql("select kind, count(*) from relay.outbox group by 1 order by 1") == [("dumped", 2), ("later", 2)]
     assert outbox.sql(INDEXES) == indexes
     assert (outbox.run_relay("run", "--drain").returncode, outbox.count()) == (0, 2)
+
+
+def test_messages_that_are_older_than_all_tables_were_not_left_behind(outbox):
+    """`pg_upgrade` creates the tables anew, and keeps their rows."""
+    outbox.configure({"main": {}})
+    outbox.sql("insert into relay.outbox (kind, payload) values ('made', '1')")
+    for table in "relay.outbox", "relay.migrations":
+        outbox.sql("update pg_depend set deptype = deptype where objid = %s::regclass", table)
+    assert outbox.sql(DELETE_LEFT_BEHIND) == []
+    assert (outbox.run_relay("run", "--drain").returncode, outbox.count()) == (0, 0)
 
 
 def test_data_alone(postgres: str, outbox: Outbox, tmp_path: Path) -> None:
