@@ -21,6 +21,7 @@ pytest.register_assert_rewrite("tests.harness", "tests.kubernetes")
 pytest_plugins = [
     "tests.harness.tiers",
     "tests.harness.isolation",
+    "tests.harness.crashes",
     "tests.servers.postgres",
     "tests.servers.standby",
     "tests.servers.profile",
