@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers.pythons import python_with
+from tests.servers.pythons import PYTHON_VERSIONS, python_with
 
 APPLICATION = """
 import uuid
@@ -43,7 +43,7 @@ for name, value in dict(id=id, ids=[id], maybe=id, order=Order(id), pair=Pair(id
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", ["3.14", "3.15"])
+@pytest.mark.parametrize("version", PYTHON_VERSIONS)
 def test_jobs_and_handlers_accept_such_annotations(tmp_path, version):
     (script := tmp_path / "application.py").write_text(APPLICATION)
     environment = {"PYTHONPATH": str(Path(__file__).parents[2])}

@@ -212,14 +212,20 @@ def test_a_relay_begins_anew_after_another_process_has_finished(interrupted, mon
     monkeypatch.setattr(conversions, "MIN_WAIT_S", 0.0)
     with closing(Database(sink.url)) as database:
         job = conversions.Conversions(database)
-        while sink.count("dead", MISPLACED):
-            job.run()
+
+        def run_until_none(table, condition):
+            def step():
+                job.run()
+                return sink.count(table, condition) == 0
+
+            wait_until(step)
+
+        run_until_none("dead", MISPLACED)
         convert(sink)
         job.skip()
         sink.sql("update relay.outbox set shard = 0")
         database.run(statement("maintenance/conversions/begin"), {"sinks": ["main"]})
-        while sink.count("sinks", "converting"):
-            job.run()
+        run_until_none("sinks", "converting")
     assert sink.count("outbox", MISPLACED) == 0
 
 
