@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Protocol
 
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
-from confluent_kafka.admin import OffsetSpec
+from confluent_kafka.admin import OffsetSpec  # noqa: TID251 - the request has a long time-out, and no data is at stake
 
 from tests.servers.kafka import QUIET, KafkaCluster
 from tests.servers.redis import RedisServer

@@ -22,7 +22,8 @@ from sinks.base import SinkUnavailable
 from sinks.kafka.client import Deadline, DeliveryReport, KafkaRecord, Refused
 from sinks.kafka.commit_record import PARTITIONS, CommitRecord, LogPosition, log_position, tag_of
 from sinks.kafka.errors import ErrorClass, describe, error_class, log, missing
-from sinks.kafka.reader import await_end, consumer_of, watermarks
+from sinks.kafka.offsets import await_end, watermarks
+from sinks.kafka.reader import consumer_of
 from sinks.kafka.topics import Admin, TopicInfo
 
 NEW_PARTITIONS: Final = 8
@@ -93,7 +94,6 @@ class ClaimLog:
             partition = current_position.partition
         else:
             partition = random.choice(with_leader or [0])
-        # The admin client's `list_offsets` would need no consumer, but corrupts memory when its time-out is reached.
         with self._consumer("read_uncommitted") as consumer:
             end = await_end(consumer, TopicPartition(self.topic, partition), deadline)
         return LogPosition(partition, end, self._tag)

@@ -4,12 +4,13 @@ import warnings
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from confluent_kafka import Consumer, KafkaException, TopicPartition
-from confluent_kafka.admin import AdminClient, OffsetSpec
+from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient
 
 from sinks.base import SinkUnavailable
+from sinks.kafka.offsets import offsets_at
 
 Partition = tuple[str, int]
 """A topic, and the id of one of its partitions."""
@@ -42,11 +43,11 @@ class Group(NamedTuple):
 class GroupReader:
     """Reads consumer groups, allowing `timeout` seconds per request. Raises `KafkaException` and `SinkUnavailable`.
 
-    `consumer` opens a consumer with a group's id, which does not join that group.
+    `consumer` opens a consumer with a group's id, or with the sink's own for None. It does not join that group.
     """
 
     def __init__(
-        self, admin: AdminClient, consumer: Callable[[str], AbstractContextManager[Consumer]], timeout: float
+        self, admin: AdminClient, consumer: Callable[[str | None], AbstractContextManager[Consumer]], timeout: float
     ) -> None:
         self._admin = admin
         self._consumer = consumer
@@ -113,14 +114,10 @@ class GroupReader:
         """Return each partition's first offset, and its end offset."""
         if not partitions:
             return {}
-        specs = OffsetSpec.earliest(), OffsetSpec.latest()  # type: ignore[no-untyped-call]
-        firsts, ends = (self._offsets(partitions, spec) for spec in specs)
+        with self._consumer(None) as consumer:
+            firsts = offsets_at(consumer, partitions, OFFSET_BEGINNING, self._timeout)
+            ends = offsets_at(consumer, partitions, OFFSET_END, self._timeout)
         return {partition: (firsts[partition], ends[partition]) for partition in partitions}
-
-    def _offsets(self, partitions: Sequence[Partition], spec: Any) -> dict[Partition, int]:
-        query = {TopicPartition(*partition): spec for partition in partitions}
-        futures = self._admin.list_offsets(query, request_timeout=self._timeout)
-        return {(partition.topic, partition.partition): future.result().offset for partition, future in futures.items()}
 
     def refuse_share_group(self, name: str) -> None:
         """Raise `SinkUnavailable` if this group, which has no commits, is a share group.

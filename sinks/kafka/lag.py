@@ -12,8 +12,9 @@ from sinks.base import SinkUnavailable
 from sinks.contract.sources import Measurement, Observer
 from sinks.kafka.errors import as_outage, library_log, log
 from sinks.kafka.groups import Partition
+from sinks.kafka.offsets import offsets_at, offsets_of
 from sinks.kafka.progress import ended_ranges
-from sinks.kafka.reader import consumer_of, offsets_of
+from sinks.kafka.reader import consumer_of
 
 READ_TIMEOUT_S: Final = 1.5
 """The timeout in seconds for reading the oldest records, and separately for reading the retention settings."""
@@ -91,10 +92,10 @@ class GroupLag:
             return {}, 0
         # Read the first offsets, then the commits, then the ends. All three can advance meanwhile, so in another order
         # a valid commit could appear to be outside its partition's range.
-        firsts = self._offsets_at(partitions, OFFSET_BEGINNING)
+        firsts = offsets_at(self._consumer, partitions, OFFSET_BEGINNING, self._timeout)
         commits = self._consumer.committed([TopicPartition(*partition) for partition in partitions], self._timeout)
         offsets_of(commits)
-        ends = self._offsets_at(partitions, OFFSET_END)
+        ends = offsets_at(self._consumer, partitions, OFFSET_END, self._timeout)
         backlog = {}
         lost_count = 0
         for commit in commits:
@@ -108,10 +109,6 @@ class GroupLag:
                 start = firsts[partition]
             backlog[partition] = start, _count_unfinished(start, ends[partition], finished_ranges)
         return backlog, lost_count
-
-    def _offsets_at(self, partitions: Sequence[Partition], timestamp: int) -> dict[Partition, int]:
-        query = [TopicPartition(*partition, timestamp) for partition in partitions]
-        return offsets_of(self._consumer.offsets_for_times(query, self._timeout))
 
     def _times_at(self, starts: Mapping[Partition, int]) -> dict[Partition, float | None]:
         """Return the time of each partition's first record from these offsets on; None if it has no such record. A

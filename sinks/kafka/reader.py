@@ -14,15 +14,13 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaExcepti
 from confluent_kafka.admin import AdminClient
 
 from sinks.base import SinkConfig, SinkUnavailable
-from sinks.kafka.client import POLL_INTERVAL_S, Deadline
-from sinks.kafka.errors import as_outage, describe, error_of, library_log
+from sinks.kafka.client import POLL_INTERVAL_S
+from sinks.kafka.errors import as_outage, library_log
 from sinks.kafka.groups import GroupReader
+from sinks.kafka.offsets import Offsets, offsets_at, offsets_of, watermarks
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.records import MESSAGE_ID
 from sinks.receipts import Consumption, Stored, digest
-
-Offsets = dict[tuple[str, int], int]
-"""Offsets by (topic, partition)."""
 
 MAX_RECORDS: Final = 1000
 """The maximum number of records that one `consume` call returns."""
@@ -30,17 +28,6 @@ TYPE_INTERVAL_S: Final = 5.0
 """The seconds between checks of whether a group without commits is a share group. Each check queries every broker."""
 ID_HEADERS: Final = {"raw": MESSAGE_ID, "debezium": "id", "cloudevents": "ce_id", "cloudevents-structured": "ce_id"}
 """For each envelope, the name of the record header that holds the `message_id`."""
-_LEADER_CHANGING: Final = frozenset(
-    {
-        "FENCED_LEADER_EPOCH",
-        "LEADER_NOT_AVAILABLE",
-        "NOT_LEADER_FOR_PARTITION",
-        "UNKNOWN_LEADER_EPOCH",
-        "UNKNOWN_TOPIC_OR_PART",
-        "_UNKNOWN_PARTITION",
-    }
-)
-"""The error codes of a partition whose topic was just created, or whose leader is changing."""
 _STRUCTURED_ID: Final = re.compile(rb'\{"specversion":"1.0","id":"([^"]*)"')
 
 
@@ -67,33 +54,6 @@ def consumer_of(options: Mapping[str, Any], isolation: str, group: str, prefix: 
         yield consumer
 
 
-def watermarks(consumer: Consumer, partition: TopicPartition, timeout: float) -> tuple[int, int]:
-    """Return a partition's first offset, and its end offset: the last record's plus one. `timeout` is in seconds.
-
-    Raises `SinkUnavailable` if either is negative: an unknown offset must not pass for an empty partition.
-    """
-    low, high = consumer.get_watermark_offsets(partition, timeout)
-    if min(low, high) < 0:
-        raise SinkUnavailable(
-            f"topic {partition.topic}: partition {partition.partition} reports no offsets", unknown=False
-        )
-    return low, high
-
-
-def await_end(consumer: Consumer, partition: TopicPartition, deadline: Deadline) -> int:
-    """Return a partition's end offset, as `watermarks` does. Ask again while its topic is new or its leader changes."""
-    while True:
-        try:
-            return watermarks(consumer, partition, max(0.1, deadline.left))[1]
-        except SinkUnavailable:  # Under load, Kafka can report a negative offset for a new topic.
-            if deadline.over:
-                raise
-        except KafkaException as error:
-            if deadline.over or error_of(error).name() not in _LEADER_CHANGING:
-                raise
-        time.sleep(deadline.slice())
-
-
 class TopicReader:
     """Reads committed records and group offsets. Every method raises `SinkUnavailable` if Kafka does not respond.
 
@@ -116,9 +76,8 @@ class TopicReader:
         header = MESSAGE_ID if MESSAGE_ID in options.headers else ID_HEADERS[options.envelope]
         with self._consumer("read_uncommitted") as consumer:
             ends = self._ends(consumer, topic)
-            times = [TopicPartition(*partition, max(since_ms, 0)) for partition in ends]
-            response = consumer.offsets_for_times(times, self._timeout) if times else []
-        starts = {partition: offset for partition, offset in offsets_of(response).items() if offset >= 0}
+            offsets = offsets_at(consumer, ends, max(since_ms, 0), self._timeout)
+        starts = {partition: offset for partition, offset in offsets.items() if offset >= 0}
         for record in self.between(starts, ends):
             value = record.value()
             partition_id = record.partition()
@@ -270,15 +229,8 @@ class LagReader(TopicReader):
         if not (partitions := _partitions(consumer, topic, self._timeout)):
             return 0
         committed = self._committed(consumer, group, [(topic, number) for number in partitions])
-        # As timestamps, these two constants ask for the first and the end offsets, in one request for each broker.
-        firsts, ends = (
-            offsets_of(
-                consumer.offsets_for_times(
-                    [TopicPartition(topic, number, timestamp) for number in partitions], self._timeout
-                )
-            )
-            for timestamp in (OFFSET_BEGINNING, OFFSET_END)
-        )
+        firsts = offsets_at(consumer, committed, OFFSET_BEGINNING, self._timeout)
+        ends = offsets_at(consumer, committed, OFFSET_END, self._timeout)
         # A consumer without a commit, or with one outside the partition's range, may start from the beginning.
         starts = {
             partition: offset if firsts[partition] <= offset <= ends[partition] else firsts[partition]
@@ -319,14 +271,6 @@ def _is_data(record: Any) -> bool:
     if error is not None and error.name() != "GROUP_AUTHORIZATION_FAILED":
         raise KafkaException(error)
     return error is None
-
-
-def offsets_of(partitions: list[TopicPartition]) -> Offsets:
-    """Return the offsets of a response. Raises `SinkUnavailable` if a partition has an error."""
-    for partition in partitions:
-        if partition.error is not None:
-            raise SinkUnavailable(f"topic {partition.topic}: {describe(partition.error)}", unknown=False)
-    return {(partition.topic, partition.partition): partition.offset for partition in partitions}
 
 
 def _structured_id(value: bytes | None) -> bytes:

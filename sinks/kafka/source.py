@@ -25,9 +25,10 @@ from sinks.kafka.groups import Partition
 from sinks.kafka.lag import GroupLag, report_gap
 from sinks.kafka.listeners import bootstrap_addresses
 from sinks.kafka.membership import PROOFS_PER_LEASE, Membership, is_classic, lease_s_of
+from sinks.kafka.offsets import offsets_at, offsets_of
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
-from sinks.kafka.reader import consumer_of, offsets_of
+from sinks.kafka.reader import consumer_of
 from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, RENAMED, TOMBSTONE, topic_problem
 from sinks.shared.envelopes.reading import RawRecord, Unreadable, plain_record, record_of, text_of
 
@@ -116,8 +117,8 @@ class KafkaSource(Source):
         with consumer_of(self._options, "read_committed", self._group) as consumer:
             if not (partitions := self._partitions(consumer)):
                 raise CannotRewind(f"Kafka has no topic {', '.join(self._topics)}")
-            ends = self._offsets_at(consumer, partitions, OFFSET_END)
-            offsets = self._offsets_at(consumer, partitions, max(to_ms, 0))
+            ends = offsets_at(consumer, partitions, OFFSET_END, self._timeout)
+            offsets = offsets_at(consumer, partitions, max(to_ms, 0), self._timeout)
             starts = [
                 TopicPartition(*partition, ends[partition] if offset < 0 else offset)
                 for partition, offset in offsets.items()
@@ -461,13 +462,6 @@ class KafkaSource(Source):
             if metadata.error is not None and metadata.error.name() != "UNKNOWN_TOPIC_OR_PART":
                 raise KafkaException(metadata.error)
         return [(name, number) for name, metadata in matching_topics.items() for number in metadata.partitions]
-
-    def _offsets_at(self, consumer: Consumer, partitions: list[Partition], timestamp: int) -> dict[Partition, int]:
-        return offsets_of(
-            consumer.offsets_for_times(
-                [TopicPartition(*partition, timestamp) for partition in partitions], self._timeout
-            )
-        )
 
 
 def _topics_of(config: SinkConfig[KafkaOptions], subscription: Subscription) -> tuple[str, ...]:

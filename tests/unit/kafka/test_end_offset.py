@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Any
 from unittest.mock import Mock
 
@@ -23,8 +24,9 @@ def end(monkeypatch: pytest.MonkeyPatch) -> Any:
         consumer = Mock()
         consumer.get_watermark_offsets.side_effect = [*errors, *((0, offset) for offset in (*offsets, 7))]
         monkeypatch.setattr(reader, "Consumer", Mock(return_value=consumer))
-        # There is no admin client, because its request for offsets can crash the process.
-        return ClaimLog(None, {}, "claims").write_position(None, Deadline(seconds, never)).offset
+        position = ClaimLog(None, {}, "claims").write_position(None, Deadline(seconds, never))
+        assert reader.Consumer.call_args.args[0]["isolation.level"] == "read_uncommitted"
+        return position.offset
 
     return ask
 
@@ -38,6 +40,8 @@ def end(monkeypatch: pytest.MonkeyPatch) -> Any:
         KafkaError.UNKNOWN_LEADER_EPOCH,
         KafkaError.FENCED_LEADER_EPOCH,
         KafkaError._UNKNOWN_PARTITION,
+        KafkaError._TIMED_OUT,
+        KafkaError._ALL_BROKERS_DOWN,
     ],
 )
 def test_end_is_asked_again_while_the_leader_changes(end: Any, code: int) -> None:
@@ -56,3 +60,12 @@ def test_end_that_may_not_be_known_is_an_outage(end: Any) -> None:
         end(KafkaError.TOPIC_AUTHORIZATION_FAILED)
     with pytest.raises(SinkUnavailable, match=r"topic claims: .*LEADER_NOT_AVAILABLE"):
         end(KafkaError.LEADER_NOT_AVAILABLE, seconds=0)
+
+
+def test_a_stop_ends_the_wait_for_a_silent_broker() -> None:
+    stops = iter([False])
+    deadline = Deadline(3600, lambda: next(stops, True))
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        options = {"bootstrap.servers": f"127.0.0.1:{silent.getsockname()[1]}"}
+        with pytest.raises(SinkUnavailable, match="topic claims"):
+            ClaimLog(None, options, "claims").write_position(None, deadline)
