@@ -66,27 +66,44 @@ class Programs:
         """True if the relay has signalled a program of the job."""
         return bool(self._signalled)
 
-    def add(self, pid: int, since: float = 0.0) -> None:
-        """Add a process, unless it has ended or was started before `since`, in seconds since boot."""
+    def add(self, pid: int, since: float = 0.0) -> bool:
+        """Add a process, unless it has ended or started before `since`, in seconds since boot. Return True if new."""
         start = _start_time(pid)
-        if start is not None and start >= since:
-            self._start_times[pid] = start
+        if start is None or start < since or self._start_times.get(pid) == start:
+            return False
+        self._start_times[pid] = start
+        return True
+
+    def begin_work(self, native_id: int, helper: HelperThread) -> None:
+        """Note that a thread begins to work for the job. What happened to its earlier work no longer concerns it."""
+        self._notified_during.pop(native_id, None)
+        self.threads[native_id] = helper
+
+    def end_work(self, native_id: int) -> None:
+        """Note that a thread has done its work. If the job is stopping, `end` waits for the programs that it leaves."""
+        if self.is_ending:
+            self._add_children(native_id, self.threads[native_id].since)
+        del self.threads[native_id]
 
     def add_started_by_thread(self, native_id: int, since: float) -> None:
         """Add the programs that a thread has started since this `time.monotonic()`. The caller must signal them."""
+        if self._add_children(native_id, since):
+            self._notified_during[native_id] = None
+
+    def _add_children(self, native_id: int, since: float) -> bool:
+        """Add a thread's child processes, and return whether any of them is new."""
         if sys.platform != "linux":
-            return
+            return False
         clock_offset = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
         # /proc rounds start times down to a clock tick.
         since_boot = since + clock_offset - 1 / os.sysconf("SC_CLK_TCK")
-        previous_count = len(self._start_times)
+        has_new = False
         for pid in _children(Path(f"/proc/self/task/{native_id}")):
             # Skip `multiprocessing` workers, because their pool would wait forever for a killed worker's results.
             command = _read(Path(f"/proc/{pid}/cmdline"))
             if command != _read(Path("/proc/self/cmdline")) and b"from multiprocessing." not in command:
-                self.add(pid, since_boot)
-        if len(self._start_times) > previous_count:
-            self._notified_during[native_id] = None
+                has_new |= self.add(pid, since_boot)
+        return has_new
 
     def raise_if_terminated(self, pid: int | None = None, *, is_read: bool = False) -> None:
         """Raise an exception if the relay has ended a program of the calling thread.
@@ -219,14 +236,14 @@ def _submit_recorded(submit: Callable[..., Any], /, executor: object, func: Call
     def run() -> Any:
         thread = this_thread()
         interrupter = Interrupter(thread, sys._getframe().f_code)
-        programs.threads[thread.native_id] = HelperThread(time.monotonic(), interrupter, is_cleanup)
+        programs.begin_work(thread.native_id, HelperThread(time.monotonic(), interrupter, is_cleanup))
         token = PROGRAMS.set(programs)
         try:
             return func(*args)
         finally:
             PROGRAMS.reset(token)
             interrupter.close()
-            del programs.threads[thread.native_id]
+            programs.end_work(thread.native_id)
 
     return submit(executor, run)
 

@@ -1,5 +1,6 @@
 """The pipes of a program that the relay terminates, in a thread that works for a job."""
 
+import asyncio
 import gc
 import os
 import signal
@@ -13,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from sinks.local import programs as module
-from sinks.local.programs import PROGRAMS, HelperThread, Programs, patch_subprocess_waits
+from sinks.local.programs import PROGRAMS, HelperThread, Programs, patch_subprocess_waits, record_programs
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the relay finds programs in /proc")
 
@@ -107,6 +108,70 @@ def test_a_program_of_a_threads_cleanup_is_not_killed_before_the_deadline():
         return cleanup.returncode
 
     assert in_a_job(work) == 0
+
+
+def in_an_async_job(job):
+    async def run():
+        loop = asyncio.get_running_loop()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        record_programs(loop)
+        PROGRAMS.set(programs := Programs())
+        return await job(programs)
+
+    patch_subprocess_waits()
+    return asyncio.run(run())
+
+
+def test_a_program_that_a_stopped_jobs_thread_leaves_running_is_killed():
+    async def job(programs):
+        programs.is_ending = True
+        program = await asyncio.to_thread(subprocess.Popen, ["sleep", "10"])
+        programs.end(time.monotonic())
+        return program
+
+    assert in_an_async_job(job).wait() == -signal.SIGKILL
+
+
+def test_an_async_jobs_cleanup_reads_the_last_output_in_a_reused_thread():
+    def work(programs, started):
+        started.append(subprocess.Popen(["sh", "-c", CLEANS_UP], stdout=subprocess.PIPE))
+        started[0].stdout.readline()
+        programs.is_ending = True
+        programs.signal(signal.SIGTERM)
+        started[0].wait()
+
+    async def job(programs):
+        started = []
+        with pytest.raises(ChildProcessError):
+            await asyncio.to_thread(work, programs, started)
+        return await asyncio.to_thread(started[0].communicate)
+
+    assert in_an_async_job(job) == (b"clean\nup\n", None)
+
+
+def test_only_the_thread_of_a_terminated_program_is_told_and_only_once():
+    def work(programs):
+        program = subprocess.Popen(["sleep", "10"])
+        programs.signal(signal.SIGTERM)
+        with ThreadPoolExecutor(1) as other:
+            other.submit(lambda: programs.begin_work(threading.get_native_id(), None)).result()
+            other.submit(programs.raise_if_terminated).result()
+        with pytest.raises(ChildProcessError):
+            program.wait()
+        return program.wait()
+
+    assert in_a_job(work) == -signal.SIGTERM
+
+
+def test_a_thread_is_told_again_when_a_later_program_is_killed():
+    def work(programs):
+        for signum in signal.SIGTERM, signal.SIGKILL:
+            program = subprocess.Popen(["sleep", "10"])
+            programs.signal(signum)
+            with pytest.raises(ChildProcessError):
+                program.wait()
+
+    in_a_job(work)
 
 
 def test_a_pipe_keeps_the_size_of_its_buffer():
