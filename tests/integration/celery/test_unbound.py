@@ -15,6 +15,7 @@ import greenlet
 import pytest
 import sqlalchemy as sa
 from celery.app.trace import build_tracer
+from django.db.transaction import atomic
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import orm
@@ -221,6 +222,18 @@ def test_changes_in_another_database_refuse_the_task(add, written):
         with pytest.raises(UsageError):
             add.delay("refused")
     assert written() == ["after a read"]
+
+
+def test_djangos_transaction_refuses_only_a_task_without_a_session(add, engine, outbox, written):
+    with django_database(outbox.url, "default"), atomic(), orm.Session(engine) as session:
+        with pytest.raises(UsageError):
+            add.delay("refused")
+        session.add(Order())
+        add.delay("unbound")
+        with bind(session):
+            session.commit()
+            add.delay("bound, after the commit")
+    assert written() == ["unbound", "bound, after the commit"]
 
 
 def test_a_worker_retries_at_once_and_forgets_what_a_task_has_left_open(add, engine, written):
