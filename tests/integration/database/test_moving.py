@@ -247,12 +247,14 @@ def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_und
     restore_time = datetime.now(UTC).isoformat()
     assert restore_over(outbox, tmp_path / "app.dump").returncode == 1
     write("later")
-    outbox.sql("update relay.outbox set attempts = 1 where kind = 'retried'")
+    write("with the id of a retried one")
+    outbox.sql("update relay.outbox set attempts = 1 where kind = 'retried' or (kind, key) = ('dumped', 'a')")
 
     outbox.configure({"main": {"history": "30d", "order": "key"}}, applied=False)
     refused = outbox.run_relay("apply")
     assert (refused.returncode, refused.stderr) == (1, Facts("a restore has not replaced ... backup-restore.md"))
     outbox.sql(DELETE_LEFT_BEHIND)
+    outbox.sql(*re.findall(r"delete from relay.outbox one [^;]+", PAGE))
     (options,) = re.findall(r"pg_restore (.* outbox_dedupe) -d", PAGE)
     run("pg_restore", *options.split(), "-d", outbox.url, tmp_path / "app.dump")
     for command in ("migrate", "apply"):
@@ -261,9 +263,10 @@ def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_und
     cancel = cancel.replace("DUMP_TIME", dump_time).replace("RESTORE_TIME", restore_time)
     for flag in "--dry-run", "--yes":
         assert outbox.run_relay(*cancel.split(), flag).returncode == 0
-    assert outbox.sql("select kind, count(*) from relay.outbox group by 1 order by 1") == [("dumped", 2), ("later", 2)]
+    counts = dict(outbox.sql("select kind, count(*) from relay.outbox group by 1"))
+    assert counts == {"dumped": 2, "later": 2, "with the id of a retried one": 2}
     assert outbox.sql(INDEXES) == indexes
-    assert (outbox.run_relay("run", "--drain").returncode, outbox.count()) == (0, 2)
+    assert (outbox.run_relay("run", "--drain").returncode, outbox.count()) == (0, 3)
 
 
 def test_messages_that_are_older_than_all_tables_were_not_left_behind(outbox):
