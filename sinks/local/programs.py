@@ -45,11 +45,21 @@ class HelperThread(NamedTuple):
 class Programs:
     """The programs and helper threads of one job."""
 
-    __slots__ = ("_cut_outputs", "_notified_during", "_signalled", "_start_times", "is_ending", "threads")
+    __slots__ = (
+        "_cut_outputs",
+        "_notified_during",
+        "_of_threads",
+        "_signalled",
+        "_start_times",
+        "is_ending",
+        "threads",
+    )
 
     def __init__(self) -> None:
         self._start_times: dict[int, float] = {}
         """The start time of each program by process id, to detect an id that a later process has reused."""
+        self._of_threads: dict[int, float] = {}
+        """As `_start_times`, for each `Popen` of a helper thread. Such a program can outlive the thread's work."""
         self._signalled: Collection[tuple[int, int]] = ()
         self._notified_during: dict[int, int | None] = {}
         """For each thread whose program was signalled, by native id, the `id` of `sys.exception()` at the moment when
@@ -66,44 +76,38 @@ class Programs:
         """True if the relay has signalled a program of the job."""
         return bool(self._signalled)
 
-    def add(self, pid: int, since: float = 0.0) -> bool:
-        """Add a process, unless it has ended or started before `since`, in seconds since boot. Return True if new."""
+    def add(self, pid: int, since: float = 0.0) -> None:
+        """Add a process, unless it has ended or was started before `since`, in seconds since boot."""
         start = _start_time(pid)
-        if start is None or start < since or self._start_times.get(pid) == start:
-            return False
-        self._start_times[pid] = start
-        return True
+        if start is not None and start >= since:
+            self._start_times[pid] = start
+
+    def note_start(self, pid: int) -> None:
+        """Note that the calling thread has started a `Popen`."""
+        if threading.get_native_id() in self.threads and (start := _start_time(pid)) is not None:
+            self._of_threads[pid] = start
 
     def begin_work(self, native_id: int, helper: HelperThread) -> None:
-        """Note that a thread begins to work for the job. What happened to its earlier work no longer concerns it."""
-        self._notified_during.pop(native_id, None)
+        """Note that a thread begins to work for the job. An exception of its earlier work is not raised again."""
+        if self._notified_during.get(native_id) is not None:
+            del self._notified_during[native_id]
         self.threads[native_id] = helper
-
-    def end_work(self, native_id: int) -> None:
-        """Note that a thread has done its work. If the job is stopping, `end` waits for the programs that it leaves."""
-        if self.is_ending:
-            self._add_children(native_id, self.threads[native_id].since)
-        del self.threads[native_id]
 
     def add_started_by_thread(self, native_id: int, since: float) -> None:
         """Add the programs that a thread has started since this `time.monotonic()`. The caller must signal them."""
-        if self._add_children(native_id, since):
-            self._notified_during[native_id] = None
-
-    def _add_children(self, native_id: int, since: float) -> bool:
-        """Add a thread's child processes, and return whether any of them is new."""
         if sys.platform != "linux":
-            return False
+            return
         clock_offset = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
         # /proc rounds start times down to a clock tick.
         since_boot = since + clock_offset - 1 / os.sysconf("SC_CLK_TCK")
-        has_new = False
+        previous_count = len(self._start_times)
         for pid in _children(Path(f"/proc/self/task/{native_id}")):
             # Skip `multiprocessing` workers, because their pool would wait forever for a killed worker's results.
             command = _read(Path(f"/proc/{pid}/cmdline"))
             if command != _read(Path("/proc/self/cmdline")) and b"from multiprocessing." not in command:
-                has_new |= self.add(pid, since_boot)
-        return has_new
+                self.add(pid, since_boot)
+        if len(self._start_times) > previous_count:
+            self._notified_during[native_id] = None
 
     def raise_if_terminated(self, pid: int | None = None, *, is_read: bool = False) -> None:
         """Raise an exception if the relay has ended a program of the calling thread.
@@ -153,11 +157,17 @@ class Programs:
 
     def end(self, deadline: float) -> None:
         """Wait until the programs and threads have ended. At `deadline`, a `time.monotonic()`, kill the programs."""
+        self._wait_or_kill(deadline)
+        while self.threads:
+            time.sleep(POLL_INTERVAL_S)
+        # These programs end last, because another of the job's threads would take their partial output for complete.
+        self._start_times |= self._of_threads
+        self._wait_or_kill(deadline)
+
+    def _wait_or_kill(self, deadline: float) -> None:
         while (self.threads or self._running_pids()) and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)
         self.signal(signal.SIGKILL)
-        while self.threads:
-            time.sleep(POLL_INTERVAL_S)
 
     def _running_pids(self) -> list[int]:
         return [pid for pid, start in list(self._start_times.items()) if _start_time(pid) == start]
@@ -183,8 +193,9 @@ def _wrap_start(start: Callable[..., None]) -> Callable[..., None]:
         program: subprocess.Popen[Any], /, args: Any, bufsize: int | None = -1, *others: Any, **options: Any
     ) -> None:
         start(program, args, bufsize, *others, **options)
-        if PROGRAMS.get() is None:
+        if (programs := PROGRAMS.get()) is None:
             return
+        programs.note_start(program.pid)
         # Only the end raises, because a terminated program may write while it cleans up.
         on_end = partial(_raise_if_terminated, program.pid, is_read=True)
         if program.stdout is not None:
@@ -243,7 +254,7 @@ def _submit_recorded(submit: Callable[..., Any], /, executor: object, func: Call
         finally:
             PROGRAMS.reset(token)
             interrupter.close()
-            programs.end_work(thread.native_id)
+            del programs.threads[thread.native_id]
 
     return submit(executor, run)
 
