@@ -13,6 +13,7 @@ from sinks.base import SinkUnavailable, never
 from sinks.kafka import reader
 from sinks.kafka.claim_log import ClaimLog
 from sinks.kafka.client import Deadline
+from sinks.kafka.offsets import await_end
 
 
 @pytest.fixture
@@ -60,6 +61,15 @@ def test_end_that_may_not_be_known_is_an_outage(end: Any) -> None:
         end(KafkaError.TOPIC_AUTHORIZATION_FAILED)
     with pytest.raises(SinkUnavailable, match=r"topic claims: .*LEADER_NOT_AVAILABLE"):
         end(KafkaError.LEADER_NOT_AVAILABLE, seconds=0)
+
+
+def test_a_slow_broker_gets_more_time_with_each_request() -> None:
+    def answer(_: object, timeout: float) -> tuple[int, int]:
+        if timeout < 0.7:
+            raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
+        return 0, 7
+
+    assert await_end(Mock(get_watermark_offsets=answer), Mock(), Deadline(30, never)) == 7
 
 
 def test_a_stop_ends_the_wait_for_a_silent_broker() -> None:
