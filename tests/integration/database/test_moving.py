@@ -259,10 +259,11 @@ def test_an_outbox_that_was_left_behind_keeps_later_writes_and_sends_nothing_und
     run("pg_restore", *options.split(), "-d", outbox.url, tmp_path / "app.dump")
     for command in ("migrate", "apply"):
         assert outbox.run_relay(command).returncode == 0
-    (cancel,) = re.findall(r"relay (messages cancel .* RESTORE_TIME)", PAGE)
-    cancel = cancel.replace("DUMP_TIME", dump_time).replace("RESTORE_TIME", restore_time)
-    for flag in "--dry-run", "--yes":
-        assert outbox.run_relay(*cancel.split(), flag).returncode == 0
+    page = PAGE.replace("DUMP_TIME", dump_time).replace("RESTORE_TIME", restore_time)
+    listed = outbox.sql(*re.findall(r"select created_at, message_id[^;]+", page))
+    assert [row[3] for row in listed] == ["dumped", "dumped", "retried", "retried"]
+    (cancel,) = re.findall(r"relay (messages cancel --force .*)", page)
+    assert outbox.run_relay(*cancel.split(), "--yes").returncode == 0
     counts = dict(outbox.sql("select kind, count(*) from relay.outbox group by 1"))
     assert counts == {"dumped": 2, "later": 2, "with the id of a retried one": 2}
     assert outbox.sql(INDEXES) == indexes
