@@ -45,21 +45,11 @@ class HelperThread(NamedTuple):
 class Programs:
     """The programs and helper threads of one job."""
 
-    __slots__ = (
-        "_cut_outputs",
-        "_notified_during",
-        "_of_threads",
-        "_signalled",
-        "_start_times",
-        "is_ending",
-        "threads",
-    )
+    __slots__ = ("_cut_outputs", "_notified_during", "_signalled", "_start_times", "is_ending", "threads")
 
     def __init__(self) -> None:
         self._start_times: dict[int, float] = {}
         """The start time of each program by process id, to detect an id that a later process has reused."""
-        self._of_threads: dict[int, float] = {}
-        """As `_start_times`, for each `Popen` of a helper thread. Such a program can outlive the thread's work."""
         self._signalled: Collection[tuple[int, int]] = ()
         self._notified_during: dict[int, int | None] = {}
         """For each thread whose program was signalled, by native id, the `id` of `sys.exception()` at the moment when
@@ -81,11 +71,6 @@ class Programs:
         start = _start_time(pid)
         if start is not None and start >= since:
             self._start_times[pid] = start
-
-    def note_start(self, pid: int) -> None:
-        """Note that the calling thread has started a `Popen`."""
-        if threading.get_native_id() in self.threads and (start := _start_time(pid)) is not None:
-            self._of_threads[pid] = start
 
     def begin_work(self, native_id: int, helper: HelperThread) -> None:
         """Note that a thread begins to work for the job. An exception of its earlier work is not raised again."""
@@ -157,17 +142,11 @@ class Programs:
 
     def end(self, deadline: float) -> None:
         """Wait until the programs and threads have ended. At `deadline`, a `time.monotonic()`, kill the programs."""
-        self._wait_or_kill(deadline)
-        while self.threads:
-            time.sleep(POLL_INTERVAL_S)
-        # These programs end last, because another of the job's threads would take their partial output for complete.
-        self._start_times |= self._of_threads
-        self._wait_or_kill(deadline)
-
-    def _wait_or_kill(self, deadline: float) -> None:
         while (self.threads or self._running_pids()) and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)
         self.signal(signal.SIGKILL)
+        while self.threads:
+            time.sleep(POLL_INTERVAL_S)
 
     def _running_pids(self) -> list[int]:
         return [pid for pid, start in list(self._start_times.items()) if _start_time(pid) == start]
@@ -193,9 +172,8 @@ def _wrap_start(start: Callable[..., None]) -> Callable[..., None]:
         program: subprocess.Popen[Any], /, args: Any, bufsize: int | None = -1, *others: Any, **options: Any
     ) -> None:
         start(program, args, bufsize, *others, **options)
-        if (programs := PROGRAMS.get()) is None:
+        if PROGRAMS.get() is None:
             return
-        programs.note_start(program.pid)
         # Only the end raises, because a terminated program may write while it cleans up.
         on_end = partial(_raise_if_terminated, program.pid, is_read=True)
         if program.stdout is not None:

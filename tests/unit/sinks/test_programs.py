@@ -122,41 +122,17 @@ def in_an_async_job(job):
     return asyncio.run(run())
 
 
-@pytest.mark.parametrize("is_cleanup", [False, True])
-def test_a_program_that_a_stopped_jobs_thread_leaves_running_is_killed(is_cleanup):
+def test_a_program_that_outlives_its_threads_work_is_spared():
+    """Other jobs may share it, and would take its partial output for complete."""
+
     async def job(programs):
-        programs.is_ending = is_cleanup
-        program = await asyncio.to_thread(subprocess.Popen, ["sleep", "10"])
+        program = await asyncio.to_thread(subprocess.Popen, ["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        programs.is_ending = True
+        await asyncio.to_thread(int)
         programs.end(time.monotonic())
         return program
 
-    assert in_an_async_job(job).wait() == -signal.SIGKILL
-
-
-def test_a_stopped_jobs_cleanup_spares_another_jobs_program():
-    async def job(_):
-        program = await asyncio.to_thread(subprocess.Popen, ["sleep", "0.5"])
-        PROGRAMS.set(stopped := Programs())
-        stopped.is_ending = True
-        await asyncio.to_thread(int)
-        stopped.end(time.monotonic())
-        return program
-
-    assert in_an_async_job(job).wait() == 0
-
-
-def test_a_program_is_not_killed_while_a_thread_reads_it_that_would_not_be_told():
-    def read(programs, program, loop):
-        loop.call_soon_threadsafe(programs.end, time.monotonic())
-        return program.communicate()[0]
-
-    async def job(programs):
-        command = ["sh", "-c", "echo part; sleep 0.5; echo rest"]
-        program = await asyncio.to_thread(subprocess.Popen, command, stdout=subprocess.PIPE)
-        await asyncio.sleep(0.05)  # /proc counts start times in ticks.
-        return await asyncio.to_thread(read, programs, program, asyncio.get_running_loop())
-
-    assert in_an_async_job(job) == b"part\nrest\n"
+    assert in_an_async_job(job).communicate(b"alive")[0] == b"alive"
 
 
 def test_a_thread_that_was_not_told_yet_is_told_in_its_next_work():
