@@ -83,8 +83,7 @@ class Relay:
 
     def close(self) -> None:
         self.context.shutdown.stop()
-        for worker in self.supervisor.workers:
-            worker.wake()
+        self.supervisor.stop()
         wait_until(lambda: not self.supervisor.alive(), what="the loops' end")
         self.database.close()
 
