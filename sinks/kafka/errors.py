@@ -68,6 +68,8 @@ _CLASSES = {name: kind for kind, names in _CODES.items() for name in names.split
 
 _DENIED_NAMES = frozenset(_DENIED.split())
 _MISSING = frozenset({"UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC", "_UNKNOWN_PARTITION", "LEADER_NOT_AVAILABLE"})
+NO_ANSWER: Final = frozenset({"_TIMED_OUT", "_TRANSPORT", "_ALL_BROKERS_DOWN", "_DESTROY"})
+"""The error codes of a request that no broker has answered."""
 _TOO_LARGE = frozenset({"MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE"})
 _HELP = {
     "UNKNOWN_TOPIC_OR_PART": "the topic does not exist",

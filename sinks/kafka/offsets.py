@@ -12,14 +12,13 @@ from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from sinks.base import SinkUnavailable
 from sinks.kafka.client import METADATA_TIMEOUT_S, Deadline
-from sinks.kafka.errors import describe, error_of
+from sinks.kafka.errors import NO_ANSWER, describe, error_of, missing
 
 Offsets = dict[tuple[str, int], int]
 """Offsets by (topic, partition)."""
 
-_NO_ANSWER: Final = frozenset({"_ALL_BROKERS_DOWN", "_TIMED_OUT", "_TIMED_OUT_QUEUE", "_TRANSPORT"})
-_NEW_TOPIC: Final = frozenset({"LEADER_NOT_AVAILABLE", "UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_PARTITION"})
 _NEW_LEADER: Final = frozenset({"FENCED_LEADER_EPOCH", "NOT_LEADER_FOR_PARTITION", "UNKNOWN_LEADER_EPOCH"})
+_TEMPORARY: Final = NO_ANSWER | _NEW_LEADER | {"_TIMED_OUT_QUEUE"}
 
 
 def offsets_of(partitions: list[TopicPartition]) -> Offsets:
@@ -66,6 +65,7 @@ def await_end(consumer: Consumer, partition: TopicPartition, deadline: Deadline)
             if deadline.over:
                 raise
         except KafkaException as error:
-            if deadline.over or error_of(error).name() not in _NO_ANSWER | _NEW_TOPIC | _NEW_LEADER:
+            is_temporary = missing(error_of(error)) or error_of(error).name() in _TEMPORARY
+            if deadline.over or not is_temporary:
                 raise
         time.sleep(deadline.slice())

@@ -21,7 +21,7 @@ from confluent_kafka.admin import AclOperation, AdminClient, ConfigResource, New
 from sinks.base import SinkUnavailable
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.client import Deadline, KafkaClient, KafkaRecord
-from sinks.kafka.errors import as_outage, deferral, describe, error_of, library_log, log
+from sinks.kafka.errors import NO_ANSWER, as_outage, deferral, describe, error_of, library_log, log
 
 MAX_SINGLE_REQUESTS: Final = 20
 """The maximum number of new or unavailable topics of one send whose metadata the producer requests one by one. The rest
@@ -40,7 +40,6 @@ _REPLICATION_ERRORS: Final = frozenset(
     {"INVALID_REPLICATION_FACTOR", "POLICY_VIOLATION", "INVALID_CONFIG", "INVALID_REQUEST"}
 )
 """The errors after which a topic may still be created with the cluster's default replication factor."""
-_NO_ANSWER: Final = frozenset({"_TIMED_OUT", "_TRANSPORT", "_ALL_BROKERS_DOWN", "_DESTROY"})
 
 
 class TopicInfo(NamedTuple):
@@ -102,7 +101,7 @@ class Admin:
             try:
                 topic = await_result(future, deadline)
             except KafkaException as error:
-                if error_of(error).name() in _NO_ANSWER:
+                if error_of(error).name() in NO_ANSWER:
                     raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
                 descriptions[name] = error_of(error)
             else:
