@@ -1,5 +1,5 @@
 # frozen_string_literal: true
 
 module OutboxRelay
-  VERSION = "2.0.0rc8"
+  VERSION = "2.0.0rc9"
 end
