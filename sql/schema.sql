@@ -909,6 +909,7 @@ create table relay.source_tables (
   relid        oid,
   sink         text,
   is_permanent boolean not null default true,
+  is_taken     boolean not null default true,
   primary key (name, adoption)
 );
 comment on table relay.source_tables is 'Tables that have fed the relay. Each is watched until relay adopt forget.';
@@ -916,8 +917,9 @@ comment on column relay.source_tables.name is 'The schema and the table. For a t
 comment on column relay.source_tables.adoption is 'Empty if the table feeds the relay by the trigger relay.accept_debezium.';
 comment on column relay.source_tables.relid is 'For a trigger: the table that last had this name, which may have been renamed.';
 comment on column relay.source_tables.is_permanent is 'False for a queue of jobs, which may be removed after its cut-over.';
+comment on column relay.source_tables.is_taken is 'False while a new bridge has not taken the table over from its former reader.';
 
--- A table's next configuration must derive the same message ids as its last one, even if the file is lost.
+-- Only relays of 1.25 use this table, and they fail without it.
 create table relay.message_id_styles (
   source_table text primary key,
   hashes_row   boolean not null,

@@ -66,7 +66,7 @@ def raw(job: Job, *, is_json: bool = False) -> Content | Untranslatable:
             return Content(job.kind, job.body.decode(), key=job.key)
         except UnicodeDecodeError:
             pass  # `parse` gives the reason.
-    parsed = parse(job.body)
+    parsed = _parse(job.body, _SYNTAX_DECODER)
     if isinstance(parsed, Untranslatable):
         return parsed
     return Content(job.kind, job.body.decode(), key=job.key)
@@ -80,10 +80,14 @@ class Parsed(NamedTuple):
 
 def parse(body: bytes) -> Parsed | Untranslatable:
     """Parse a JSON body. Returns `Untranslatable` for invalid UTF-8, invalid JSON, NaN, or too deep a nesting."""
+    return _parse(body, _DECODER)
+
+
+def _parse(body: bytes, decoder: json.JSONDecoder) -> Parsed | Untranslatable:
     if _is_too_deep(body):
         return Untranslatable(f"its body is nested deeper than {DEEPEST} levels")
     try:
-        return Parsed(_DECODER.decode(body.decode()))
+        return Parsed(decoder.decode(body.decode()))
     except UnicodeDecodeError:
         return Untranslatable("its body is not valid UTF-8")
     except ValueError:
@@ -99,3 +103,5 @@ def _reject_constant(name: str) -> None:
 
 
 _DECODER: Final = json.JSONDecoder(parse_constant=_reject_constant)
+_SYNTAX_DECODER: Final = json.JSONDecoder(parse_constant=_reject_constant, parse_int=str)
+"""Accepts what PostgreSQL accepts. Python refuses to convert a number with thousands of digits."""

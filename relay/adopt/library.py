@@ -115,6 +115,8 @@ class Place(NamedTuple):
     sink_type: str | None = None
     """The type of the sink that all jobs go to; None if the routes choose the sink. It is "celery" for Celery on any
     broker."""
+    is_bridge: bool = False
+    """True if the relay is the only reader of the tables."""
 
 
 class TimeColumn(NamedTuple):
@@ -338,6 +340,11 @@ class Library:
     def table(self) -> tuple[str, str]:
         """Schema and name of the main table."""
         return self.place.schema or self.schema, self.place.table or next(iter(self.tables.values()))
+
+    @property
+    def session_zone(self) -> str:
+        """The time zone in which the library's statements run."""
+        return "UTC"
 
     def relations(self) -> Mapping[str, tuple[str, str]]:
         """Schema and name of every table, by placeholder."""

@@ -237,13 +237,11 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     except BadOption as error:
         sources.problem((*path, error.name), error.expected)
         return None
-    given_options = options.model_fields_set
-    if keys.library == "table" and "done" not in given_options and given_options & {"empty", "state"}:
-        sources.warn(path, 'sent rows are deleted, because done is not set. If that is intended, set done = "delete"')
     values = keys.model_dump(by_alias=True, exclude_unset=True)
     values["has_default_ahead"] = "ahead" not in values
     if describes_bridge(values):
         values.setdefault("ahead", AHEAD_WITHOUT_WORKERS)
+        adapter.place = adapter.place._replace(is_bridge=True)
     return AdoptionSettings(**values, name=name, options=options, at=adapter, cutover=cutover)
 
 

@@ -9,17 +9,17 @@ from relay.admin.apply_plan import difference
 from relay.admin.drift import drift_problems
 from relay.admin.ownership import describe_owners
 from relay.admin.scope import Scope
-from relay.adopt.bridge.checks.condition import zone_warning
 from relay.adopt.bridge.checks.fixed_times import fixed_time_problem
-from relay.adopt.bridge.checks.trial import Trial
 from relay.adopt.bridge.install import gets_bridge_steps
 from relay.adopt.cutover import faults, staying
 from relay.adopt.inventory.backlog import current_source_tables
 from relay.adopt.inventory.report import kind_warnings, read_kinds, read_unknown
 from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.custom_table.trials.trial import Trial
 from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
 from relay.adopt.libraries.custom_table.write_order import unordered_key_warning
 from relay.adopt.libraries.table import Table
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.reporter import first_command
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -72,7 +72,7 @@ def _custom_table(
     for index in table.missing_polling_indexes():
         command = SETUP_COMMAND if gets_bridge_steps(database, adoption) else plan_command
         yield KINDS["adoption_unindexed"].found(f"{title}: its table lacks an index: {index}", command)
-    for warning in _condition_warnings(database, table):
+    if warning := _fixed_time_warning(database, table):
         yield KINDS["adoption_time_condition"].found(f"{title}: {warning}", f"relay adopt inventory {adoption.name}")
     if table.message_id_warning:
         yield KINDS["adoption_serial_ids"].found(f"{title}: {table.message_id_warning}")
@@ -89,15 +89,14 @@ def _custom_table(
         yield KINDS["adoption_unordered"].found(f"{title}: {table.order_caveat}", plan_command)
 
 
-def _condition_warnings(database: Database, table: Table) -> list[str]:
+def _fixed_time_warning(database: Database, table: Table) -> str | None:
     if table.definition is None or not table.options.conditions:
-        return []
+        return None
     # The trial reads every column, which this role may not be allowed to.
     with suppress(ActionRequired), database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/report/begin"))
-        trial = Trial(conn, table.table, table.definition)
-        return list(filter(None, [fixed_time_problem(trial, table.options), zone_warning(trial, table.options)]))
-    return []
+        begin_reading(conn, table)
+        return fixed_time_problem(Trial(conn, table.table, table.definition, table.session_zone), table.options)
+    return None
 
 
 def cutovers(database: Database, settings: Settings, scope: Scope) -> Iterator[Finding]:

@@ -4,10 +4,11 @@
 select relay.note_source_tables()
 
 -- name: note_adoption
-insert into relay.source_tables as s (name, adoption, sink, is_permanent)
-values (%(table)s, %(adoption)s, %(sink)s, %(is_permanent)s)
-    on conflict (name, adoption) do update set sink = excluded.sink, is_permanent = excluded.is_permanent
- where (s.sink, s.is_permanent) is distinct from (excluded.sink, excluded.is_permanent)
+insert into relay.source_tables as s (name, adoption, sink, is_permanent, is_taken)
+values (%(table)s, %(adoption)s, %(sink)s, %(is_permanent)s, %(is_taken)s)
+    on conflict (name, adoption) do update
+   set sink = excluded.sink, is_permanent = excluded.is_permanent, is_taken = s.is_taken or excluded.is_taken
+ where (s.sink, s.is_permanent) is distinct from (excluded.sink, excluded.is_permanent) or excluded.is_taken and not s.is_taken
 
 -- name: triggers
 -- For each table that has or had the capture trigger, return its current oid, whether the trigger fires (null if it is missing), and any

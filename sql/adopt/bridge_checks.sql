@@ -4,6 +4,9 @@
 -- A client sees a domain's base type here.
 select * from (select (null::{jobs}).* offset 0) t limit 0
 
+-- name: no_rows
+(select (null::{jobs}).* limit 0)
+
 -- name: any_row
 select exists (select from (select * from {jobs} t limit 100000) t where {condition})
 
@@ -104,18 +107,19 @@ length(convert_from({value}, 'UTF8')) < 0
 -- name: is_no_jid
 ({value}) !~ {pattern}
 
--- name: is_no_uuid
-replace(({value})::text collate "C", '-', '') !~ '^[0-9a-fA-F]{{32}}$'
-
 -- name: is_in_future
 ({value}) > now() + interval '1 min'
 
 -- name: is_in_future_local
 ({value}) at time zone {time_zone} > now() + interval '1 min'
 
--- name: is_morning
--- A trial compares conditions. For two times that differ by a zone's offset, this one differs at some hour of the day.
-extract(hour from ({value})::timestamp) < 12
+-- name: has_local_column
+-- Whether one of these tables has a column with one of these names whose times have no zone.
+select exists (select from unnest(%(schemas)s::name[], %(tables)s::name[]) o (schema, name)
+                 join pg_namespace n on n.nspname = o.schema
+                 join pg_class c on c.relnamespace = n.oid and c.relname = o.name
+                 join pg_attribute a on a.attrelid = c.oid and a.attname = any (%(names)s::name[])
+                where a.atttypid in ('timestamp'::regtype, 'date'::regtype))
 
 -- name: local_zones
 -- The time zones other than UTC that a poller may get by default. A role that cannot change the table is no poller's.

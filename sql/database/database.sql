@@ -158,6 +158,5 @@ select kind, textsend(name), xid_age, extract(epoch from clock_timestamp() - sin
 -- them only now and then, so a missing privilege would otherwise show long after a deployment.
 select pg_catalog.format('%s on relay.%s', needed.privilege, needed.name)
   from (values ('adoption_owners', 'select'), ('audit', 'select'), ('triggered_tables', 'select'),
-               ('source_tables', 'select'), ('source_tables', 'insert'), ('source_tables', 'update'),
-               ('message_id_styles', 'select'), ('message_id_styles', 'insert'), ('message_id_styles', 'update')) needed (name, privilege)
+               ('source_tables', 'select'), ('source_tables', 'insert'), ('source_tables', 'update')) needed (name, privilege)
  where not pg_catalog.has_table_privilege(pg_catalog.format('relay.%s', needed.name), needed.privilege)

@@ -83,7 +83,7 @@ begin
                               relay.reschedule, relay.hold_of, relay.publish_with_priority, relay.enqueue_with_priority,
                               relay.cancel_task
        to relay_worker;
-    grant execute on function relay.run_schedule, relay.note_source_tables to relay_worker;
+    grant execute on function relay.run_schedule, relay.note_source_tables, relay.as_json to relay_worker;
     grant execute on function relay.store_failure, relay.store_job_failure, relay.is_key_waiting, relay.add_attempt to relay_worker;
     grant execute on function relay.job_state, relay.cancel_kind, relay.reschedule_kind, relay.is_job_id, relay.job_ids
        to relay_worker;

@@ -55,3 +55,16 @@ begin
 end
 $$;
 comment on function relay.wake_adoption() is 'Trigger for an adopted table: tells the relays of new rows at the commit.';
+
+-- PostgreSQL would quote the value in its log if a cast failed outside an exception block. Only version 16 and later have `is json`.
+create or replace function relay.as_json(content bytea) returns json
+language plpgsql stable strict set search_path = pg_catalog, pg_temp
+as $$
+begin
+  return convert_from(content, 'UTF8')::json;
+exception
+  when data_exception or program_limit_exceeded then
+    return null;
+end
+$$;
+comment on function relay.as_json is 'The JSON value in these bytes of UTF-8. Null if they are anything else.';

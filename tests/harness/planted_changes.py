@@ -60,7 +60,7 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("relay/adopt/bridge/checks/fixed_times.py", "if _is_suspect(", "if False and _is_suspect(")
     ],
     "a check takes the poller's advisory locks": [
-        ("relay/adopt/bridge/checks/trial.py", 'if "advisory" in source.lower()', "if False")
+        ("relay/adopt/libraries/custom_table/trials/trial.py", 'if "advisory" in source.lower()', "if False")
     ],
     "a claim passes for the update": [("relay/adopt/bridge/checks/update.py", "if is_repeated:", "if False:")],
     "yes confirms a deletion": [("relay/commands/init/dialogue.py", '("delete",)', '("delete", *YES)')],

@@ -6,25 +6,24 @@ from urllib.parse import urlsplit
 
 from psycopg.conninfo import conninfo_to_dict
 
-from relay.adopt.libraries.custom_table.message_ids import RowHash, with_mark
 from relay.adopt.libraries.sql_text import quoted
 from relay.basics.statements import statement
+from tests.harness.clock import ENDLESS_S
 from tests.harness.temporary_roles import role
 from tests.servers.base import autocommit
 
 
-def row_id(times, *contents):
-    """The `message_id` that `relay init` gives a table with these columns."""
-    return {"sql": with_mark(RowHash(times, contents).sql)}
-
-
 def mixed_ids(every):
     """A `message_id` with which one of so many rows is unusual, and takes its whole batch to the Python path."""
-    return {"sql": with_mark(f"case when mod(id, {every}) <> 0 then {RowHash([], ['id', 'kind', 'payload']).sql} end")}
+    return {"sql": f"case when mod(id, {every}) = 0 then 'row ' || id end"}
 
 
-ROW_HASH = RowHash(["created_at"], ["id", "kind", "payload"]).sql
-ROW_ID = {"sql": with_mark(ROW_HASH)}
+OLD_HASH = (
+    "overlay(md5((current_database(), pg_typeof(case when false then t.* end), "
+    "coalesce(created_at, pg_postmaster_start_time()), id, kind, payload)::text) placing '30008' from 13) "
+    "/* move in SQL */"
+)
+"""The `message_id` that `relay init` of release 1.25 wrote."""
 IS_SQL_PATH = {"sql": f"starts_with(current_query(), {quoted(statement('adopt/polling/sql_transfer/move')[:24])})"}
 """A value for `done` that records in the row whether the statement of the SQL path has finished it."""
 
@@ -34,6 +33,11 @@ class Paths(Counter):
 
     def __call__(self, _adoption, rows, rows_in_sql):
         self += Counter(sql=rows_in_sql, python=rows - rows_in_sql)
+
+
+def keep_on_python_path(mover):
+    """Let a bridge's mover go on as it does after a batch with an unusual row."""
+    mover.poller.transfer._pause.restart(ENDLESS_S)
 
 
 @contextmanager

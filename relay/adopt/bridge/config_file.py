@@ -13,8 +13,9 @@ import tomlkit
 from tomlkit.items import InlineTable, Table
 
 from relay.adopt.bridge.draft import BridgeDraft
+from relay.adopt.bridge.facts import FACTS, fact_of
 from relay.adopt.planning.drafts.drafting import KEY_ORDER
-from relay.adopt.planning.toml_text import escaped, section, toml_item, toml_value
+from relay.adopt.planning.toml_text import escaped, section, settings_text, toml_item, toml_value
 from relay.config.key_paths import MISSING, find
 from relay.config.load import load_base
 from relay.config.masking import mask_value
@@ -25,6 +26,7 @@ from relay.errors import ConfigError, UsageError
 
 GATES: Final = {"verified": "1d", "quiet": "0s", "lag": "1m", "deployed": False}
 GATE_COMMENTS: Final = {"verified": "The waiting period at 100%.", "quiet": "The application may keep enqueuing."}
+_GENERAL_SETTINGS: Final = ("library", "schema", "table", "sink", "native_workers", "takeover_wait")
 _OPENING_COMMENT: Final = re.compile(r"(#.*\n)+\n|#:schema.*\n")
 """A comment that a blank line sets apart from the first section, or an editor's directive, which must stay first."""
 
@@ -47,23 +49,18 @@ class ConfigFile:
 
     def former_name(self, table: tuple[str, str]) -> str | None:
         """Return the name of the table's adoption in a file that is being overwritten, and that may be invalid."""
-        return next(iter(self.former_sections(table)), None)
-
-    def former_sections(self, table: tuple[str, str]) -> dict[str, Mapping[str, Any]]:
-        """Return the settings of the table's adoptions in a file that is being overwritten, by their names."""
-        sections = {}
         with suppress(AttributeError):
             for name, keys in read_settings(self.path).get("adopt", {}).items():
                 if (keys.get("schema", "public"), keys.get("table")) == table:
-                    sections[str(name)] = keys
-        return sections
+                    return str(name)
+        return None
 
     def with_bridge(self, draft: BridgeDraft, name: str, sink: str, *, migrates: bool = False) -> str:
         """Return the file's text with a new bridge, or a new migration of a custom table."""
         schema, table = draft.relation
         location = {"table": table} if schema == "public" else {"schema": schema, "table": table}
         keys: dict[str, Any] = {"library": "table", **location, "sink": sink, "native_workers": "none"}
-        drafted = draft.written_keys
+        drafted = draft.keys
         keys |= {key: drafted[key] for key in KEY_ORDER if key in drafted}
         keys |= drafted  # The other settings follow.
         if keys.get("waiting") == []:
@@ -73,9 +70,7 @@ class ConfigFile:
                 del keys["native_workers"]
             return self.with_migration(name, keys, draft.sink if draft.owns_sink else {})
         comments = {"native_workers": "The relay is the only reader of this table."}
-        if drafted.get("message_id") != draft.keys.get("message_id"):
-            comments["message_id"] = "See relay docs reference/table.md#message-ids."
-        adoption = section(f"adopt.{name}", escaped(keys), comments)
+        adoption = _grouped_section(name, keys, comments)
         sections = [self._named_text()]
         if draft.owns_sink:
             sections.append(section(f"sinks.{sink}", draft.sink))
@@ -86,7 +81,7 @@ class ConfigFile:
         """Return the file's text with a new adoption, its cut-over, and its sink unless `new_sink` is empty."""
         sections = [
             section(f"sinks.{keys['sink']}", new_sink) if new_sink else "",
-            section(f"adopt.{name}", escaped(keys)),
+            _grouped_section(name, keys) if keys["library"] == "table" else section(f"adopt.{name}", escaped(keys)),
             section(f"cutover.{name}", {"auto_start": True}),
             section(f"cutover.{name}.gates", GATES, GATE_COMMENTS),
         ]
@@ -136,6 +131,16 @@ class ConfigFile:
                 self.path.write_text(text, "utf-8")
         except OSError as error:
             raise UsageError(f"{self.path}: cannot write the file: {error.strerror}") from error
+
+
+def _grouped_section(name: str, keys: Mapping[str, Any], comments: Mapping[str, str] = {}) -> str:
+    """Return a custom table's section, with its settings under the facts that they belong to."""
+    general_keys = {key: value for key, value in keys.items() if key in _GENERAL_SETTINGS}
+    groups = [section(f"adopt.{name}", escaped(general_keys), comments)]
+    for fact in FACTS:
+        fact_keys = {key: value for key, value in keys.items() if key not in general_keys and fact_of(key) is fact}
+        groups.append(f"# {fact.title}\n{settings_text(escaped(fact_keys))}")
+    return "\n".join(groups)
 
 
 def with_service(text: str, service: str | None) -> str:

@@ -8,14 +8,13 @@ from typing import Any, Final, NamedTuple, Self
 import psycopg
 
 from relay.adopt.bridge import kafka_parts
-from relay.adopt.bridge.checks.trial import Trial
-from relay.adopt.bridge.message_id import IdChoice, choose_message_id, join_message_id, split_message_id
-from relay.adopt.id_styles import IdStyle
 from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.sample import Sample
 from relay.adopt.jobs import Parsed, parse
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import read_definition
+from relay.adopt.libraries.custom_table.trials.trial import Trial
+from relay.adopt.libraries.table_locks import enter_zone
 from relay.adopt.planning.capture import read_metadata
 from relay.adopt.planning.drafts.contents import as_json
 from relay.adopt.planning.drafts.draft import Draft, sql
@@ -38,8 +37,6 @@ class PollerCondition(NamedTuple):
     """The condition as the user has stated it, from which the `FILTER_SETTINGS` were derived."""
 
     sql: str
-    zone: str
-    """The time zone of the poller's connection."""
     has_due_time: bool
     """False if `run_at` is not a part of the condition, but a delay that the poller passes to Sidekiq."""
 
@@ -79,8 +76,6 @@ class BridgeDraft(Draft):
         """The adoption's settings in the file; None for a new bridge."""
         self.condition: PollerCondition | None = None
         """None unless the user has just stated the condition, and has overridden none of its settings."""
-        self.update: str | None = None
-        """The SQL from which `done` was derived; None unless the user has just stated it."""
         self.first_due_time: Any = None
         """The value of `run_at` before the first answer."""
         self.delay: Any = None
@@ -93,14 +88,6 @@ class BridgeDraft(Draft):
         """True if `done` is only a placeholder that lets the other facts be checked. It must never be installed."""
         self.warning: str | None = None
         """A reason not to bridge this table at all."""
-        self.former_id_style: IdStyle | None = None
-        """The style that a new section must have; None if it may have the fastest one."""
-        self._id_choice = IdChoice()
-
-    @property
-    def written_keys(self) -> dict[str, Any]:
-        """The adoption's settings for the file. Their `message_id` has more than that of `keys`."""
-        return join_message_id(self, self._id_choice)
 
     def infer(self, key: object = None) -> None:
         """Propose all settings. The order depends on `key`. Raises `ActionRequired` if the table cannot be bridged."""
@@ -113,8 +100,6 @@ class BridgeDraft(Draft):
                 raise ActionRequired(IS_CAPTURED)
             if isinstance(key, str) and key in self.definition.columns:
                 self.set("key", key)
-            if self.former_id_style and self.former_id_style.hashes_row:
-                self.infers_message_id = False
             draft_columns(self)
             fit_to_sink(self, self.sink)
             if self.definition.runs_untrusted_code(" ".join(strings_of(self.keys))):
@@ -132,7 +117,6 @@ class BridgeDraft(Draft):
 
     def start_from_file(self, keys: Mapping[str, Any]) -> None:
         """Take the settings of an existing bridge. Nothing is inferred again, because the rows have changed."""
-        keys, self._id_choice = split_message_id(keys)
         self.keys = dict(keys)
         self.file_keys = deepcopy(self.keys)
         self.answered = {*keys, "done", "order", "sink.topic"} - {*STATE_LISTS, "left_behind"}
@@ -167,7 +151,6 @@ class BridgeDraft(Draft):
         self.answered.add(setting)
         if setting == "done":
             self.lacks_done = False
-            self.update = None
         self.guesses.pop(setting, None)
         self.doubts.pop(setting, None)
         if not setting.startswith(SINK_PREFIX):
@@ -198,7 +181,6 @@ class BridgeDraft(Draft):
             self.lacks_done = True
         self.remove("done")
         self.answered.discard("done")
-        self.update = None
         self.set("done", "delete", "Does your poller delete a sent row? If not, give the values that it writes.")
 
     def follow_time_columns(self) -> None:
@@ -236,11 +218,12 @@ class BridgeDraft(Draft):
             yield conn
 
     @contextmanager
-    def sampling(self) -> Iterator[psycopg.Connection[Any]]:
-        """Open a read-only transaction, in which `sample` and `trial` can be used."""
+    def sampling(self, zone: str = "UTC") -> Iterator[psycopg.Connection[Any]]:
+        """Open a read-only transaction in this time zone, in which `sample` and `trial` can be used."""
         with self._reading() as conn:
+            enter_zone(conn, zone)
             self.sample = Sample(conn, self.relation)
-            self.trial = Trial(conn, self.relation, self.definition)
+            self.trial = Trial(conn, self.relation, self.definition, zone)
             yield conn
 
     def _follow_answers(self, before: Self) -> None:
@@ -261,10 +244,6 @@ class BridgeDraft(Draft):
             self.guesses.pop("headers", None)
         if changed and "left_behind" not in self.answered:
             self._draft_left_behind(before)
-        if "message_id" in self.given_settings and "message_id" not in self.keys:
-            self._id_choice = IdChoice()  # The user has removed the setting.
-        elif self.file_keys is None:
-            self._id_choice = choose_message_id(self, self.trial, self.former_id_style)
 
     def _drop_contradicted_states(self, before: Self) -> None:
         """Keep sent and waiting rows from counting as running, because a running row blocks its key."""

@@ -10,7 +10,6 @@ from relay.adopt.bridge.answers.message import PARTS
 from relay.adopt.bridge.answers.time_zone import zone_of_written_times
 from relay.adopt.bridge.checks import condition, finished_rows, message, privileges, topic
 from relay.adopt.bridge.checks.fixed_times import fixed_time_problem, logged_time_warning
-from relay.adopt.bridge.checks.trial import without_locks
 from relay.adopt.bridge.checks.update import STILL_WAITS, check_update, row_condition, unindexed_id_warning
 from relay.adopt.bridge.draft import FILTER_SETTINGS, BridgeDraft, Doubt
 from relay.adopt.bridge.facts import DONE, MESSAGE, ROWS, Fact, fact_of
@@ -22,6 +21,7 @@ from relay.adopt.inventory.history import FinishedJobs, read_history
 from relay.adopt.inventory.report import Inventory, abandoned_warnings, read_inventory
 from relay.adopt.inventory.row_counts import count_done, passed_over_question
 from relay.adopt.libraries.custom_table.readable import waiting_terms
+from relay.adopt.libraries.custom_table.trials.trial import without_locks
 from relay.adopt.libraries.table import Table
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
@@ -101,7 +101,7 @@ class Examination:
         self._guesses = dict(self.draft.guesses)
         self._doubts = dict(self.draft.doubts)
         self._habits_by_topics: dict[tuple[object, ...], Habits] = previous._habits_by_topics if previous else {}
-        with self.draft.sampling() as conn:
+        with self.draft.sampling(self.table.session_zone) as conn:
             self._check_condition()
             self._check_time_zone()
             self._check_update()
@@ -118,19 +118,15 @@ class Examination:
         poller = self.draft.condition
         if poller:
             relays_condition = row_condition(trial, self.table, with_due_time=poller.has_due_time)
-            condition.check_meaning(trial, poller.sql, poller.zone, relays_condition)
+            condition.check_meaning(trial, poller.sql, relays_condition)
         fixed_time = fixed_time_problem(trial, options)
         self._add_problem(ROWS, "fixed_time", fixed_time, *FILTER_SETTINGS)
         warnings = [
-            condition.offset_warning(options),
             condition.session_warning(options),
             condition.former_zone_warning(options, (self.draft.file_keys or {}).get("time_zone")),
         ]
         if poller and not fixed_time:
             warnings.append(logged_time_warning(poller.sql))
-        # The question about the zone says the same, unless the setting contradicts the condition.
-        if options.time_zone or "time_zone" not in self.draft.doubts:
-            warnings.append(condition.zone_warning(trial, options))
         self._warnings[ROWS] += filter(None, warnings)
 
     def _check_time_zone(self) -> None:
@@ -232,7 +228,7 @@ class Examination:
     def records(self) -> Records:
         if not self._can_read_records:
             return Records()
-        with self.draft.sampling() as conn:
+        with self.draft.sampling(self.table.session_zone) as conn:
             done_rows = count_done(conn, self._adoption, finished_rows.SAMPLE_ROWS)
         return compare_records(
             lambda: self._inspector.open_database(self._settings),
@@ -314,13 +310,13 @@ class Examination:
 
     @cached_property
     def missing_grants(self) -> list[str]:
-        with self.draft.sampling() as conn:
+        with self.draft.sampling(self.table.session_zone) as conn:
             return privileges.missing_grants(conn, self.table)
 
     @cached_property
     def final_warnings(self) -> list[str]:
         """The warnings that depend on all three facts. Finding them may take a scan of the table."""
-        with self.draft.sampling() as conn:
+        with self.draft.sampling(self.table.session_zone) as conn:
             return [
                 *(abandoned_warnings(conn, self._adoption) or self._claim_warnings()),
                 *filter(None, [privileges.code_warning(conn, self.table), unindexed_id_warning(self.table)]),

@@ -23,10 +23,13 @@ MESSAGE: Final = Fact("message", "--send", "3. What the consumer receives", answ
 FACTS: Final = (ROWS, DONE, MESSAGE)
 HIDDEN_SETTINGS: Final = ("id", "message_id", "time_zone")
 """The settings that a poller's SQL does not state, so that a question about one is answered with --set."""
-_ROW_SETTINGS: Final = (*FILTER_SETTINGS, "id", "failed", "time_zone")
+_ROW_SETTINGS: Final = (
+    *FILTER_SETTINGS,
+    *("id", "running", "failed", "time_zone", "order", "priority", "default_priority", "kinds", "queues", "stay_if"),
+)
 
 
 def fact_of(setting: str) -> Fact:
     if setting in _ROW_SETTINGS:
         return ROWS
-    return DONE if setting == "done" else MESSAGE
+    return DONE if setting in ("done", "notify") else MESSAGE

@@ -19,7 +19,6 @@ from relay.adopt.bridge.index_build import LOCK_WAIT_S, IndexBuild
 from relay.adopt.cutover import faults, head_start
 from relay.adopt.cutover.stages import has_active_cutover, keeps_head_start, runs_as_bridge
 from relay.adopt.cutover.steps import read_state
-from relay.adopt.id_styles import record_style
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
@@ -195,11 +194,6 @@ class Setup:
                 "left as they are. To compare them, run: relay apply --dry-run. If they belong to another service, "
                 f"{SEE_SERVICES}"
             )
-
-    def record_id_styles(self) -> None:
-        """Record what relays also do, because `relay init` may be repeated before a relay has run."""
-        for adoption in self.adoptions:
-            record_style(self.database, adoption)
 
     def finish(self, new_database: Callable[[], Database], *, is_patient: bool) -> None:
         """Take the steps that delivery does not wait for: triggers and indexes.

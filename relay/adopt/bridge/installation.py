@@ -62,7 +62,6 @@ def install(
     if any(step.is_required for step in pending_steps(database, adoption)):
         raise OwnerNeeded(setup.remaining_steps())
     setup.add_sinks()
-    setup.record_id_styles()
     setup.finish(new_database, is_patient=True)
     if adoption.cutover and not read_state(database, adoption.name):
         start(database, adoption, on_notice)

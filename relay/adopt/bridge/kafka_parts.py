@@ -4,7 +4,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from relay.adopt.bridge.checks.trial import Trial, as_sql, check_sql
+from relay.adopt.libraries.custom_table.trials.trial import Trial, as_sql, check_sql
 from relay.adopt.libraries.sql_text import Reference, code_tokens, name_of, quoted, split_at, substitute, unwrapped
 from relay.adopt.planning.drafts.draft import Draft, sql
 from relay.adopt.planning.drafts.drafting import sends_bytes

@@ -9,25 +9,22 @@ import tomlkit
 
 from relay.adopt.bridge.answers.rows import confirm_rows
 from relay.adopt.bridge.answers.settings import answer_settings
+from relay.adopt.bridge.answers.time_zone import ask_about_zone
 from relay.adopt.bridge.config_file import ConfigFile
 from relay.adopt.bridge.draft import SINK_PREFIX, BridgeDraft
 from relay.adopt.bridge.facts import DONE, ROWS, Fact
 from relay.adopt.bridge.install import OwnerNeeded, table_steps
-from relay.adopt.bridge.message_id import HASHED_SETTINGS, parse_message_id
-from relay.adopt.bridge.names import Names, choose_names, read_known_names
+from relay.adopt.bridge.names import Names, choose_names
 from relay.adopt.bridge.new_sink import sink_for_library, with_answers
 from relay.adopt.bridge.poller_sql import without_outer_quotes
 from relay.adopt.bridge.request import Request
 from relay.adopt.bridge.service import read_all_owners
 from relay.adopt.cutover.stages import runs_as_bridge
-from relay.adopt.id_styles import PLAIN, IdStyle, has_wake_trigger, recorded_style, was_forgotten
-from relay.adopt.libraries.custom_table.options import row_hash_in
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation
 from relay.adopt.planning.toml_text import escaped
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
-from relay.config.interpolation import referenced
 from relay.config.key_paths import nearest
 from relay.config.load import load
 from relay.config.settings import Settings
@@ -60,6 +57,7 @@ class TableProposal:
         """Return a proposal whose draft has an answer. If `change` raises an error, this one stays intact."""
         with self.draft.revised() as draft:
             change(draft)
+            ask_about_zone(draft)
         return replace(self, draft=draft)
 
     def with_fact(self, fact: Fact, source: str) -> Self:
@@ -124,9 +122,6 @@ def _new_table(
     database: Database, file: ConfigFile, names: Names, table: Relation, sink: Mapping[str, Any], request: Request
 ) -> TableProposal:
     draft = BridgeDraft(database, table, sink, owns_sink=not request.sink_name)
-    draft.former_id_style = _former_id_style(database, file, table)
-    if draft.former_id_style is None and request.migrates:
-        draft.former_id_style = PLAIN
     # The inference depends on the sink's format.
     for setting, value in request.answers.items():
         if setting.startswith(SINK_PREFIX):
@@ -149,18 +144,6 @@ def _new_table(
     return _with_options(TableProposal(names.adoption, names, file, draft, text_of), request, request.answers)
 
 
-def _former_id_style(database: Database, file: ConfigFile, table: Relation) -> IdStyle | None:
-    """Return how the table has got its message ids; None if nothing shows that it has been adopted."""
-    for keys in file.former_sections(table).values():
-        return IdStyle.of(parse_message_id(keys.get("message_id")))
-    if style := recorded_style(database, table):
-        return style
-    previous_adoption = read_known_names(database, ".".join(table)).previous_adoption
-    if previous_adoption or was_forgotten(database, table) or has_wake_trigger(database, table):
-        return PLAIN
-    return None
-
-
 def _revised_table(
     database: Database, file: ConfigFile, settings: Settings, adoption: AdoptionSettings, request: Request
 ) -> TableProposal:
@@ -181,26 +164,17 @@ def _revised_table(
     options = adoption.options.model_dump(mode="json", exclude_unset=True)
     before.start_from_file(sources.expanded("adopt", name) | options)
 
-    former_keys = before.written_keys
-    if row_hash_in(parse_message_id(options.get("message_id"))):
-        former_keys["message_id"] = options["message_id"]  # The draft may have had to update it.
-
-    def tree(keys: Mapping[str, Any], draft: BridgeDraft) -> dict[str, Any]:
-        return {"adopt": {name: escaped(keys)}, "sinks": {sink: draft.sink}}
+    def tree(draft: BridgeDraft) -> dict[str, Any]:
+        return {"adopt": {name: escaped(draft.keys)}, "sinks": {sink: draft.sink}}
 
     def text_of(draft: BridgeDraft) -> str:
-        _refuse_variables_in_hash(sources.at("adopt", name), former_keys, draft.written_keys)
-        return file.with_changes(sources, tree(former_keys, before), tree(draft.written_keys, draft))
+        return file.with_changes(sources, tree(before), tree(draft))
 
     # An option that repeats the file's text stands for the same value, even if that text refers to a variable.
     answers = {**address, **request.answers}
     for key, value in request.answers.items():
-        if value != sources.at("adopt", name, key):
-            continue
-        if key in before.keys:
+        if value == sources.at("adopt", name, key):
             answers[key] = before.keys[key]
-        else:
-            del answers[key]  # A row hash is not among the draft's settings.
     return _with_options(TableProposal(name, None, file, before, text_of), request, answers)
 
 
@@ -209,21 +183,6 @@ def _has_requested_use(database: Database, adoption: AdoptionSettings, request: 
     if request.migrates:
         return adoption.cutover is not None
     return runs_as_bridge(database, adoption)
-
-
-def _refuse_variables_in_hash(
-    unexpanded: Mapping[str, Any], before: Mapping[str, Any], after: Mapping[str, Any]
-) -> None:
-    """Raise `UsageError` if a new row hash would put the value of a variable into the file."""
-    message_id = after.get("message_id")
-    if message_id == before.get("message_id") or not row_hash_in(parse_message_id(message_id)):
-        return
-    for key in HASHED_SETTINGS:
-        if referenced(unexpanded.get(key)) and after.get(key) == before.get(key):
-            raise UsageError(
-                f"message_id must repeat the id, the kind and the body, but {key} refers to a variable, so edit the "
-                "file yourself: see relay docs reference/table.md#message-ids"
-            )
 
 
 def _with_options(proposal: TableProposal, request: Request, answers: Mapping[str, Any]) -> TableProposal:

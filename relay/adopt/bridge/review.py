@@ -23,11 +23,11 @@ from relay.adopt.libraries.custom_table.unsent_columns import (
 )
 from relay.adopt.libraries.custom_table.write_order import unordered_key_warning
 from relay.adopt.libraries.table import Table
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.conversion import MOVE_ALL, Move, message_headers, plan_move
 from relay.adopt.polling.limits import message_of
 from relay.adopt.polling.rows import UNREAD, MessageIds, read_metadata
 from relay.adopt.polling.skipped import Skipped, sampled
-from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -189,7 +189,7 @@ def _sample_messages(
     table = Table.of(adoption.adapter)
     messages = []
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/report/begin"))
+        begin_reading(conn, table)
         pages = list(sampled(conn, adoption, SAMPLE_ROWS))
         # The configured SQL expressions may fail for finished rows. The sample then stays empty.
         with suppress(psycopg.DataError), conn.transaction():

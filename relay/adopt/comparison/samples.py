@@ -22,6 +22,7 @@ from relay.adopt.libraries.custom_table.options import Expression, TableOptions,
 from relay.adopt.libraries.custom_table.vocabulary import STATE, meaning_of_mark, plain
 from relay.adopt.libraries.custom_table.write_order import find_counters
 from relay.adopt.libraries.table import Table
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.library import identifier
 from relay.adopt.polling.conversion import MOVE_ALL, message_headers, plan_move
 from relay.adopt.polling.limits import message_of
@@ -81,7 +82,7 @@ class Sample:
         for rows in self.by_sink.values():
             if ids := [row.id for row in rows if row.is_waiting]:
                 with database.transaction() as conn:
-                    conn.execute(statement("adopt/inventory/report/begin"))
+                    begin_reading(conn, self.table)
                     query = _sql("still_waiting", self.table.names())
                     waiting_ids = {row_id for (row_id,) in conn.execute(query, {**self.table.values(), "ids": ids})}
                 rows[:] = [row._replace(is_waiting=row.id in waiting_ids) for row in rows]
@@ -137,7 +138,7 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
             raise UsageError(f'expected the adoption of a custom table, got "{adoption.name}"')
         for snapshot_index in count():
             with snapshot(database) as conn:
-                conn.execute(statement("adopt/inventory/report/begin"))
+                begin_reading(conn, table)
                 read = partial(_read_adopted_rows, conn, adoption, table, table.definition, rows, snapshot_index)
                 try:
                     with conn.transaction():
@@ -261,7 +262,7 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
                 columns = bytes(raw_arguments).decode(conn.info.encoding).split("\0")[:-1]
                 if not any(re.match(r" *header *=", argument) for argument in columns):
                     columns = [*columns, *(f"header={column}" for column in unnamed_headers or ())]
-        counters = find_counters(definition, TableOptions())
+        counters = find_counters(definition, TableOptions(done="delete"))
         has_order = bool(counters) or _is_append_only(conn, (schema, table), definition)
         types = [
             argument.partition("=")[2].strip()

@@ -8,6 +8,7 @@ generated for another configuration has another digest, and hides nothing.
 import hashlib
 import json
 import re
+from dataclasses import replace
 from typing import Any, Final
 
 import psycopg
@@ -36,7 +37,7 @@ def digest(adoption: AdoptionSettings) -> str:
 def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
     """Return the SQL condition under which a worker may claim a job. Call `table_checks.problems` first."""
     table = Table.of(adoption.adapter).for_new_rows()
-    names = table.names()
+    names = replace(table.sql, sets_zone=False).names()
     options = table.options
     types = [table.sql.types.get(column, "") for column in (*options.id_parts, options.key) if column]
     needed_parts = {

@@ -61,7 +61,8 @@ def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings, co
     body = _sql(
         "body", column=identifier(column.name), time=column.time, checks=column.passes_checks(),
         waiting=table.names()["waiting"], sample=table.statement("sample", jobs=job), job=job,
-        table=name, is_precise=literal(table.is_delay_precise()),
+        table=name, is_precise=literal(table.is_delay_precise()), enter_zone=table.sql.enter_zone(),
+        delayed=table.sql.in_utc(_sql("delayed", column=identifier(column.name))),
         **{moment: column.value(_sql(moment)) for moment in ("past", "noted_end", "published_end")},
     )  # fmt: skip
     values = {"adoption": adoption.name, "seconds": adoption.head_start, "limit": 1}

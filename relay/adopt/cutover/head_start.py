@@ -24,6 +24,7 @@ from relay.adopt.cutover import delays, producers, reservations, stranded
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.sql_text import code_tokens
 from relay.adopt.libraries.table import Table
+from relay.adopt.libraries.table_locks import begin_moving
 from relay.adopt.library import HeadStartMethod, TimeColumn, identifier
 from relay.adopt.polling.conversion import MoveMode
 from relay.basics.statements import statement
@@ -267,7 +268,7 @@ def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCa
     ended_delays = delays.EndedDelays(notes=1)
     while ended_delays.notes:
         with database.transaction() as conn:
-            conn.execute(statement("adopt/polling/transfer/begin"), names(adoption))
+            begin_moving(conn, adoption.adapter, adoption.name)
             ended_delays = delays.Delays(adoption).end_late(conn, 0)
     _return_reserved(database, adoption)
 
@@ -297,7 +298,7 @@ def _return_reserved(database: Database, adoption: AdoptionSettings) -> None:
     job_count = 1
     while job_count:
         with database.transaction() as conn:
-            conn.execute(statement("adopt/polling/transfer/begin"), names(adoption))
+            begin_moving(conn, adoption.adapter, adoption.name)
             job_count = reservations.Reservations(adoption).return_late(conn, MoveMode(0, may_return=True))
 
 

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.table_locks import begin_moving
 from relay.adopt.polling.conversion import MoveMode
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -54,7 +55,7 @@ def recover(
     total_jobs = 0
     while True:
         with steps.naming_missing_grants(database, adoption), database.transaction() as conn:
-            conn.execute(statement("adopt/polling/transfer/begin"), params)
+            begin_moving(conn, adoption.adapter, adoption.name)
             steps.refuse_missing_grants(conn, adoption)
             jobs = reservations.return_late(conn, mode)
         if not jobs:

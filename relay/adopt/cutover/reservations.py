@@ -21,8 +21,6 @@ from psycopg.types.json import Jsonb
 from relay.adopt.cutover import rollback
 from relay.adopt.cutover.saved_rows import Shape, read_shapes
 from relay.adopt.libraries.custom_table.fragments import AND, COMMA, literal, literal_array
-from relay.adopt.libraries.custom_table.message_ids import TABLE_TYPE
-from relay.adopt.libraries.custom_table.options import Expression, row_hash_in
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
 from relay.adopt.polling.conversion import MoveMode
@@ -59,7 +57,7 @@ def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
         finish=table.statement(table.finishing()[0], among_ids=fragments["t_is_new"]),
         names=COMMA.join(column.label for column in columns), texts=COMMA.join(column.text() for column in columns),
         restore=rollback.restore_statement(table, columns, _sql("own_gone", **fragments)),
-        wake=_sql("wake", wake=wake) if table.has("wake") else SQL(""),
+        wake=_sql("wake", wake=wake) if table.has("wake") else SQL(""), enter_zone=table.sql.enter_zone(),
     )  # fmt: skip
     # The table's own triggers name other tables without their schema.
     search_path = f"pg_catalog,{Identifier(table.table[0]).as_string(conn)},pg_temp"
@@ -84,11 +82,13 @@ class _ReservedRows(Table):
         )
         jobs = identifier(*table.table)
         self._rows = _sql("rows", columns=COMMA.join(columns), jobs=jobs, places=self._ctids, native=native)
-        if row_hash := row_hash_in(table.options.message_id):
-            # The hash takes the table's name from the type of its rows, which a subquery does not have.
-            table_type = f"pg_typeof(null::{Identifier(*table.table).as_string(conn)})"
-            message_id = Expression(sql=row_hash.sql.replace(TABLE_TYPE, table_type, 1))
-            self._ordered_options = self._ordered_options.with_message_id(message_id)
+
+    @property
+    def has_system_columns(self) -> bool:
+        return False
+
+    def write_position(self) -> list[Composable]:
+        return [_sql("write_position")]
 
     def names(self) -> Mapping[str, Composable]:
         names = {**super().names(), "jobs": self._rows}

@@ -11,6 +11,7 @@ from relay.adopt.cutover.head_start import method_of
 from relay.adopt.cutover.renewal import RENEW_INTERVAL_S, HeadStart
 from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.cutover.throttle import Throttle, record_native_use
+from relay.adopt.libraries.table_locks import begin_moving
 from relay.adopt.polling.conversion import MOVE_ALL
 from relay.adopt.polling.pacing import IDLE_POLL_FRACTION, MIN_PAUSE_S
 from relay.adopt.polling.poller import Poller
@@ -94,7 +95,7 @@ class CutoverRollout:
             return
         self._head_start.withdraw()
         with self._database.transaction() as conn:
-            conn.execute(statement("adopt/polling/transfer/begin"), {"adoption": self._adoption.name})
+            begin_moving(conn, self._adoption.adapter, self._adoption.name)
             self._poller.transfer.lock_for_writing(conn)
             self._detect_workers(conn)
             while self._delays.end_late(conn, 0).notes:

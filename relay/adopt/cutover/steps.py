@@ -14,6 +14,7 @@ from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
 from relay.adopt.cutover.throttle import FIRST_VERSION_WITH_STATS_FLUSH
 from relay.adopt.inventory import obstacles
 from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.table_locks import begin_moving
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.table_transfer import new_transfer
 from relay.adopt.polling.transfer import JOB_ERRORS, UNFINISHABLE, FinishRefused, Selection, error_summary
@@ -86,13 +87,13 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_warning: Notice
     """
     params = {"adoption": adoption.name, "sink": adoption.sink}
     with naming_missing_grants(database, adoption), database.transaction() as conn:
-        conn.execute(statement("adopt/polling/transfer/begin"), params)
+        begin_moving(conn, adoption.adapter, adoption.name)
         obstacles.require_real_table(conn, adoption.adapter)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
     # The checks have taken read locks, so the writes need a transaction of their own.
     with naming_missing_grants(database, adoption), database.transaction() as conn:
-        conn.execute(statement("adopt/polling/transfer/begin"), params)
+        begin_moving(conn, adoption.adapter, adoption.name)
         if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
             conn.execute(statement("adopt/cutover/steps/flush_statistics"))
         _rehearse_moves(conn, adoption, on_warning)
@@ -108,7 +109,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_warning: Notice
 def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, on_warning: NoticeCallback) -> None:
     # Idle native workers take due jobs at once, so the rehearsal also uses scheduled jobs.
     trial_adoption = adoption.model_copy(update={"scheduled": "now"})
-    transfer = new_transfer(trial_adoption, None, may_combine=False)
+    transfer = new_transfer(trial_adoption, None)
     transfer.lock_for_writing(conn)
     try:
         batch = transfer.move(conn, Selection(REHEARSED_JOBS), MoveMode(may_return=True), rehearse=True)

@@ -247,30 +247,14 @@ def terms_of(source: str) -> list[str]:
     return terms if len(terms) == 1 else [inner_term for term in terms for inner_term in terms_of(term)]
 
 
-def map_comparisons(source: str, replacement_of: Callable[[str], str]) -> str:
-    """Replace each operand of a condition's `and` and `or`, at any depth. If none changes, the text stays as it is."""
-    inner = unwrapped(source)
-    branches = [branch for _, branch in split_at(inner, "or")]
-    operands = branches if len(branches) > 1 else [term.strip() for term in conjuncts(inner)]
-    if len(operands) == 1:
-        replacement = replacement_of(inner)
-        return source if replacement == inner else replacement
-    replacements = [map_comparisons(operand, replacement_of) for operand in operands]
-    if replacements == operands:
-        return source
-    return " or ".join(replacements) if len(branches) > 1 else conjunction(replacements)
-
-
 def comparisons_in(source: str) -> list[str]:
     """Return the operands of a condition's `and` and `or`, at any depth."""
-    comparisons: list[str] = []
-
-    def collect(comparison: str) -> str:
-        comparisons.append(comparison)
-        return comparison
-
-    map_comparisons(source, collect)
-    return comparisons
+    inner = unwrapped(source)
+    branches = [branch for _, branch in split_at(inner, "or")]
+    operands = branches if len(branches) > 1 else conjuncts(inner)
+    if len(operands) == 1:
+        return [inner]
+    return [comparison for operand in operands for comparison in comparisons_in(operand)]
 
 
 def is_one_expression(source: str) -> bool:

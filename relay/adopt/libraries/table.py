@@ -3,24 +3,39 @@
 import re
 from collections.abc import Mapping, Sequence
 from copy import copy
+from dataclasses import replace
 from typing import Any, ClassVar, Final, Literal, LiteralString, Self, cast
 
 import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
-from relay.adopt.libraries.custom_table import failing_rows
+from relay.adopt.libraries.custom_table import failing_rows, message_ids
 from relay.adopt.libraries.custom_table.catalog import Definition, read_definition
-from relay.adopt.libraries.custom_table.checks import JSON_TYPES, NUMBERS, TIMES, Checks, wrong_types
+from relay.adopt.libraries.custom_table.checks import (
+    JSON_TYPES,
+    NUMBERS,
+    REFUSALS,
+    TIMES,
+    Checks,
+    missing_zone,
+    refusal_text,
+    wrong_types,
+)
 from relay.adopt.libraries.custom_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
 from relay.adopt.libraries.custom_table.failing_rows import FailingRow
-from relay.adopt.libraries.custom_table.fragments import AND, LOCAL, TRUE, Fragments, literal_array, part
+from relay.adopt.libraries.custom_table.fragments import AND, COMMA, LOCAL, TRUE, Fragments, literal_array, part
 from relay.adopt.libraries.custom_table.indexes import NeededIndex, find_needed_indexes
 from relay.adopt.libraries.custom_table.large_objects import unread_large_objects
+from relay.adopt.libraries.custom_table.optional_settings import fits_table, optional_settings, without
 from relay.adopt.libraries.custom_table.options import Expression, Source, TableOptions, columns_of
 from relay.adopt.libraries.custom_table.serial_ids import serial_id_warning
+from relay.adopt.libraries.custom_table.trials.trial import Trial
+from relay.adopt.libraries.custom_table.trials.zones import zone_dependent_comparison
 from relay.adopt.libraries.custom_table.versions import next_version, version_columns
-from relay.adopt.libraries.custom_table.write_order import find_write_order
+from relay.adopt.libraries.custom_table.write_order import find_write_order, tie_position
+from relay.adopt.libraries.sql_text import parenthesized
+from relay.adopt.libraries.table_locks import enter_zone
 from relay.adopt.library import HeadStartMethod, Library, Place, Tables, TimeColumn, identifier, is_due
 from relay.basics.statements import statement
 from relay.database.failures import is_row_error
@@ -28,6 +43,7 @@ from sinks.base import BadOption
 
 _LENGTH: Final = re.compile(r"\([\d,]+\)")
 """Matches the modifier in types such as `character varying(80)` and `timestamp(3) without time zone`."""
+_EXACT_TIME: Final = re.compile(r"timestamp(\(6\))? with")
 _WHOLE_ROW: Final = re.compile(r"\(\s*t(\.\*)?\s*\)")
 """Matches the row itself as an argument, as in `to_jsonb(t)`."""
 
@@ -57,6 +73,12 @@ class Table(Library):
         if place.table is None:
             raise BadOption("table", "the name of the table")
         options.check()
+        self._configured_options = options
+        """The settings of the file. `options` lacks the `_ignored_settings`."""
+        self._ignored_settings: tuple[str, ...] = ()
+        self._is_utf8 = True
+        self._zone_free_types: Mapping[str, str] | None = None
+        """The column types with which the condition is known not to depend on the time zone."""
         self._column_types: Mapping[str, str] = {}
         self._expression_types: Mapping[Source, str] = {}
         self._rounds_time = False
@@ -84,7 +106,20 @@ class Table(Library):
     @property
     def sql(self) -> Fragments:
         failing = self.failing
-        return Fragments(self._ordered_options, self._types, None if failing is None else [row.name for row in failing])
+        names = None if failing is None else [row.name for row in failing]
+        return Fragments(self._ordered_options, self._types, names, self._is_utf8)
+
+    @property
+    def _unguarded_sql(self) -> Fragments:
+        return replace(self.sql, options=self.options, failing=None)
+
+    @property
+    def session_zone(self) -> str:
+        return self.options.time_zone or "UTC"
+
+    @property
+    def has_system_columns(self) -> bool:
+        return self.definition is not None and self.definition.has_system_columns
 
     @property
     def delay_column(self) -> DelayColumn | None:
@@ -94,7 +129,7 @@ class Table(Library):
     @property
     def message_id_warning(self) -> str | None:
         """Why another database may produce the same message ids; None if nothing suggests that."""
-        return serial_id_warning(self.options.own_message_id, self._types)
+        return serial_id_warning(self.options.message_id, self._types)
 
     @property
     def _types(self) -> Mapping[Source, str]:
@@ -103,18 +138,20 @@ class Table(Library):
     def statement(self, name: str, **instead: Composable) -> Composed:
         if name == "take" and self.options.key:
             name = "take_keys"
+        elif name == "message_ids":
+            instead = {"id_of_job": message_ids.message_id(self.sql, "j", SQL("j.body")), **instead}
         return super().statement(name, **instead)
 
     def due_sample(self) -> Composed:
-        """Return the statement `sample` without the scheduled jobs, which could otherwise use up its limit."""
+        """Return the statement `sample` for counts. It omits scheduled jobs, which could use up its limit."""
         names = self.names()
         is_due_now = AND.join(SQL("({})").format(names[name]) for name in ("waiting", "due_soon", "due"))
-        return self.statement("sample", waiting=is_due_now)
+        # PostgreSQL would compute an unused body or headers if their SQL sets the time zone.
+        return self.statement("sample", waiting=is_due_now, body=SQL("null::text"), headers=SQL("null::text"))
 
     def has(self, name: str) -> bool:
         options = self.options
         required_settings = {
-            "message_ids": options.message_id,
             "wake": options.notify,
             "unfinished": options.changes,
             "created_at": options.created_at,
@@ -130,21 +167,30 @@ class Table(Library):
             return super().check(found)
         self._rounds_time = bool(re.search(r"\([0-5]\)", types.get(str(self.options.run_at), "")))
         self._column_types = {column: _LENGTH.sub("", type_name) for column, type_name in types.items()}
-        return wrong_types(self.options, ".".join(self.table), dict([*self._column_types.items()]))
+        required_options = without(self._configured_options, optional_settings(self.place))
+        return wrong_types(required_options, ".".join(self.table), dict([*self._column_types.items()]))
 
     def inspect(self, conn: psycopg.Connection[Any]) -> list[str]:
+        try:
+            with conn.transaction():
+                enter_zone(conn, self.session_zone)
+        except REFUSALS as error:
+            return [refusal_text("time_zone", error)]
         self.definition = read_definition(conn, self.table)
-        types, refusals = Checks(conn, self.table, self.sql).expression_types()
+        self._is_utf8 = conn.info.parameter_status("server_encoding") == "UTF8"
+        self._ignore_unfit_settings(conn)
+        types, refusals = Checks(conn, self.table, self._unguarded_sql).expression_types()
         if refusals:
             return refusals
         self._expression_types = types
         self._has_json_body = self._types.get(self.options.body) in JSON_TYPES
         if not self.sql.id_columns():
             return ["id: expected SQL that names a column, got none"]
-        checks = Checks(conn, self.table, Fragments(self.options, self._types))
+        checks = Checks(conn, self.table, self._unguarded_sql)
         problems = wrong_types(self.options, ".".join(self.table), self._types) or list(checks.wrong_constants())
         if not problems and self.definition:
             problems = unread_large_objects(conn, self.table, self.definition, self.options)
+            problems += self._zone_problems(conn, self.definition)
         if not problems:
             self._delay = find_delay_column(conn, self.table, checks.sql)
             self._deferred_check = find_deferred_check(conn, self.table)
@@ -155,6 +201,30 @@ class Table(Library):
             keys = conn.execute(statement("adopt/libraries/table/key_columns"), params)
             self.key_columns = next((key for (key,) in keys if set(key) == set(self.options.id_parts)), ())
         return problems
+
+    def _ignore_unfit_settings(self, conn: psycopg.Connection[Any]) -> None:
+        configured = self._configured_options
+        ignored = tuple(
+            setting
+            for setting in optional_settings(self.place)
+            if not fits_table(conn, self.table, self._column_types, configured, setting)
+        )
+        if ignored != self._ignored_settings:
+            self._ignored_settings = ignored
+            self.options = self._ordered_options = without(configured, ignored)
+
+    def _zone_problems(self, conn: psycopg.Connection[Any], definition: Definition) -> list[str]:
+        """Return a problem if the condition depends on a time zone that the settings do not state."""
+        options = self.options
+        if options.time_zone or self._zone_free_types == self._column_types:
+            return []
+        times = [time for time in (options.run_at, options.locked_until) if isinstance(time, Expression)]
+        conditions = [condition.sql for condition in options.conditions]
+        conditions += [f"{parenthesized(time.sql)} <= now()" for time in times]
+        if comparison := zone_dependent_comparison(Trial(conn, self.table, definition), conditions):
+            return [missing_zone(f"the result of {comparison} depends on it")]
+        self._zone_free_types = self._column_types
+        return []
 
     def _choose_order(self) -> None:
         options = self.options
@@ -224,7 +294,7 @@ class Table(Library):
 
     def _try_expressions(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> None:
         """Update `failing`. In the usual case, two statements show that no row fails, so no row-by-row search runs."""
-        unguarded_sql = Fragments(self.options, self._types)
+        unguarded_sql = self._unguarded_sql
         try:
             with conn.transaction():
                 for query in (
@@ -241,7 +311,7 @@ class Table(Library):
 
     def leave_out_failing_rows(self, conn: psycopg.Connection[Any]) -> Mapping[str, str] | None:
         previous_failures = self.failing
-        unguarded_sql = Fragments(self.options, self._types)
+        unguarded_sql = self._unguarded_sql
         self.failing = failures = failing_rows.search(conn, identifier(*self.table), unguarded_sql, self.values())
         if previous_failures is not None and set(failures) <= set(previous_failures):
             return None
@@ -336,6 +406,10 @@ class Table(Library):
             f"column {name} of {table} is not sent: add it to headers or body, or list it in left_behind"
             for name in self.unused_columns()
         ]
+        warnings += [
+            f"the setting {setting} does not fit {table}, and is ignored: correct it, or remove it"
+            for setting in self._ignored_settings
+        ]
         if definition and definition.referenced_by and not self.options.changes:
             warnings.append(
                 f"{definition.referenced_by[0]} has a foreign key to {table}. It can keep a row from being sent, or "
@@ -367,8 +441,8 @@ class Table(Library):
         options = self.options
         if self.sends_whole_row:
             return []
-        without_hash = self._ordered_options.with_message_id(options.own_message_id)
-        used_columns = set(options.left_behind).union(*(columns_of(source) for _, source in without_hash.sources()))
+        sources = self._ordered_options.sources()
+        used_columns = set(options.left_behind).union(*(columns_of(source) for _, source in sources))
         return [name for name in self._column_types if name not in used_columns]
 
     def translate(self, job: Job) -> Content | Untranslatable:
@@ -384,13 +458,16 @@ class Table(Library):
         is_noted: Composable = SQL("false")
         if column is not None:
             text = statement("adopt/cutover/delays/is_noted").rstrip()
-            is_noted = SQL(text).format(id=names["id"], column=identifier(column.name))
+            value = self.sql.in_utc(part("text", identifier("t", column.name)))
+            is_noted = SQL(text).format(id=names["id"], value=value)
         lookup_by_ctid = {"id_parts": SQL("t.ctid"), "same_id": SQL("t.ctid = f.ctid")} if self.key_columns else {}
         return {
             **dict.fromkeys(("jobs", "stored"), identifier(*self.table)),
             **names,
             **lookup_by_ctid,
             **dict.fromkeys(("metadata", "metadata_names"), SQL("")),
+            "row_facts": self._row_facts(),
+            "key_order": self._key_order(),
             "above_floor": TRUE,
             "due_soon": self._due_soon(),
             "is_noted": is_noted,
@@ -400,6 +477,31 @@ class Table(Library):
             "failing_reasons": literal_array([row.reason for row in failing]),
             **self._key_blocking_sql(names["key"]),
         }
+
+    def _row_facts(self) -> Composable:
+        if self.definition is None:
+            return SQL("null::text")
+        return message_ids.row_facts(self.table, self.definition, self.sql, has_versions=self.has_system_columns)
+
+    def _key_order(self) -> Composable:
+        """Return the order of `take_keys`, in which rows that tie move as they were written."""
+        sql = self.sql
+        sort_keys = sql.sort_keys()
+        position = tie_position(self.definition, sql.options) if self.definition else None
+        if position is not None:
+            sort_keys[position:position] = self.write_position()
+        return COMMA.join(sort_keys)
+
+    def write_position(self) -> list[Composable]:
+        """Return the sort keys for the order in which rows with the same time were written."""
+        if not self.has_system_columns:
+            return []
+        types = self.installed.get(self.table, {})
+        sorted_types = [types.get(source, "") for source in self.sql.options.sorting if isinstance(source, str)]
+        # Rows that tie to the microsecond are from one transaction, whose savepoints have transaction ids of their own.
+        if any(map(_EXACT_TIME.match, sorted_types)):
+            return [part("write_position")]
+        return [part("write_transaction"), part("write_position")]
 
     def _due_soon(self) -> Composable:
         """Return an upper bound of `run_at` at which an index scan can stop, so that it skips the scheduled jobs."""

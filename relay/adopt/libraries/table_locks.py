@@ -25,8 +25,21 @@ from relay.basics.statements import statement
 def begin_reading(conn: psycopg.Connection[Any], library: Library) -> None:
     """Make the open transaction a read-only one for reading jobs."""
     conn.execute(statement("adopt/inventory/report/begin"))
+    enter_zone(conn, library.session_zone)
     if len(library.relations()) > 1:
         wait_briefly(conn)
+
+
+def begin_moving(conn: psycopg.Connection[Any], library: Library, adoption: str) -> None:
+    """Prepare the open transaction for changing the jobs of the adoption with this name."""
+    conn.execute(statement("adopt/polling/transfer/begin"), {"adoption": adoption})
+    enter_zone(conn, library.session_zone)
+
+
+def enter_zone(conn: psycopg.Connection[Any], zone: str) -> None:
+    """Run the rest of a transaction that has begun in UTC in this time zone."""
+    if zone != "UTC":
+        conn.execute(statement("adopt/libraries/table_locks/enter_zone"), {"zone": zone})
 
 
 def wait_briefly(conn: psycopg.Connection[Any]) -> None:

@@ -105,8 +105,8 @@ def _dollar_quote(body: str) -> str:
 def _obstacles(adoption: AdoptionSettings, definition: Definition, metadata: CaptureMetadata) -> Iterator[str]:
     options: TableOptions = adoption.adapter.options
     sources = {"kind": options.kind, "key": options.key, "body": options.body}
-    if options.own_message_id:
-        sources["message_id"] = options.own_message_id
+    if options.message_id:
+        sources["message_id"] = options.message_id
     for setting, source in sources.items():
         if not _column(definition, source):
             yield f"The trigger only copies columns, and {setting} is not a plain column."
@@ -148,7 +148,7 @@ def _column(definition: Definition, source: Source | None) -> str | None:
 
 def _arguments(definition: Definition, options: TableOptions) -> list[str]:
     id_column = options.id if isinstance(options.id, str) else None
-    id_source = options.own_message_id or id_column
+    id_source = options.message_id or id_column
     sources = {"id": id_source, "kind": options.kind, "key": options.key, "payload": options.body}
     header_columns = [column for column in definition.columns if column in columns_of(options.headers)]
     headers = [column for column in header_columns if column == options.headers or words.plain(column) in words.HEADERS]

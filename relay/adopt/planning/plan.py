@@ -23,6 +23,7 @@ from relay.adopt.libraries.custom_table.unsent_columns import unsent_columns
 from relay.adopt.libraries.custom_table.write_order import find_counters, find_write_order
 from relay.adopt.libraries.sql_text import names_in
 from relay.adopt.libraries.table import Table
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.library import Library
 from relay.adopt.planning import plan_sinks
 from relay.adopt.planning.capture import Capture, plan_capture, read_metadata
@@ -271,7 +272,7 @@ class Planner:
 
     def _progress_questions(self, adoption: AdoptionSettings) -> list[str]:
         with self._database.transaction() as conn:
-            conn.execute(statement("adopt/inventory/report/begin"))
+            begin_reading(conn, adoption.adapter)
             rows = read_progress(conn, adoption).passed_over
         return [passed_over_question(rows)] if rows else []
 

@@ -12,6 +12,10 @@ from relay.runtime.terminal import one_line
 
 def section(name: str, keys: Mapping[str, Any], comments: Mapping[str, str] = {}) -> str:
     """Return the section `[name]` with these keys, and a comment after each key that has one."""
+    return f"[{name}]\n{settings_text(keys, comments)}"
+
+
+def settings_text(keys: Mapping[str, Any], comments: Mapping[str, str] = {}) -> str:
     body = tomlkit.document()
     for key, value in keys.items():
         item = toml_item(value)
@@ -19,7 +23,7 @@ def section(name: str, keys: Mapping[str, Any], comments: Mapping[str, str] = {}
             item.comment(f"# {one_line(comments[key])}")
             item.trivia.comment_ws = "  "
         body.add(key, item)
-    return f"[{name}]\n{body.as_string()}"
+    return body.as_string()
 
 
 def toml_item(value: Any) -> Item:

@@ -14,6 +14,7 @@ import psycopg
 from psycopg.rows import namedtuple_row
 
 from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.table_locks import enter_zone
 from relay.adopt.polling.backpressure import Backpressure, SinkHealth
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.limits import SinkLimits
@@ -22,8 +23,9 @@ from relay.adopt.polling.pacing import MAX_IDLE_PAUSE_S, MIN_PAUSE_S, Pauses, Sl
 from relay.adopt.polling.poller import Overtaking, Poller
 from relay.adopt.polling.reporter import Reporter
 from relay.adopt.polling.rounds import Outcome, Rollout, Round, State, WorkersRunning
-from relay.adopt.polling.sql_transfer import SqlTransfer, wants_sql_path
+from relay.adopt.polling.sql_transfer import SqlTransfer, has_sql_path
 from relay.adopt.polling.table_transfer import new_transfer
+from relay.adopt.polling.takeover import WATCH_INTERVAL_S, Takeover
 from relay.adopt.polling.transfer import Batch, BatchRefused, FinishRefused, SinkConflict, Transfer
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -101,6 +103,7 @@ class Mover:
         self._state_query: Any = None
         self._backpressure = Backpressure(self.poller, sinks, health, floors)
         self._pauses = Pauses()
+        self._takeover = Takeover(adoption)
         self._reporter = Reporter(database, self.poller.transfer, sinks)
 
     def run(self) -> None:
@@ -119,14 +122,14 @@ class Mover:
         try:
             self.ownership.run()
             result = self._move_batch()
-            self._reporter.register_table(self.mode.share)
+            self._reporter.register_table(self.mode.share, is_taken=self._takeover.is_over)
             result = self.rollout.after_round(result, time.monotonic() - started, self._pauses.idle_poll_s)
             self._pauses.after_errors.reset()
         except RelayError as error:
             result = self._after_error(error)
         self._reporter.log_problem(None if result.is_expected else result.problem)
         self.round_seconds[result.outcome] += time.monotonic() - started
-        self.has_polled |= result.outcome in (Outcome.MOVED, Outcome.IDLE)
+        self.has_polled |= result.outcome in (Outcome.MOVED, Outcome.IDLE) or self._takeover.reason is not None
         if not self.has_polled:
             self.blocked_rounds = 0 if result.outcome is Outcome.FAILED else self.blocked_rounds + 1
         self.last_round = result
@@ -166,6 +169,11 @@ class Mover:
     def _run_batch(self, conn: psycopg.Connection[Any], state: State) -> Batch | None:
         self.mode = state.mode
         self.knows_mode = True
+        enter_zone(conn, self.adoption.adapter.session_zone)
+        if self._takeover.is_pending(conn):
+            self.poller.transfer.check_privileges(conn)
+            self._takeover.watch(conn)
+            return None if self._takeover.reason else Batch()
         capacity = 0 if state.is_paused else self._backpressure.remaining_capacity(conn, state.mode)
         mode = state.mode._replace(conflicting_sinks=self._backpressure.conflicting_sinks())
         return self.rollout.run_batch(conn, state._replace(mode=mode), capacity)
@@ -234,10 +242,13 @@ class Mover:
             return False
         with suppress(RelayError), self._database.transaction() as conn:
             self._begin(conn)
+            enter_zone(conn, self.adoption.adapter.session_zone)
             return not self.poller.transfer.has_jobs(conn, self.poller.skip_list.current_ids(), self.mode)
         return False
 
     def _blocked_round(self) -> Round:
+        if self._takeover.reason:
+            return Round(Outcome.BLOCKED, WATCH_INTERVAL_S, self._takeover.reason, is_expected=True)
         if sink := self._backpressure.blocking_conflict():
             return self._conflict_round(sink)
         return Round(Outcome.BLOCKED, self._pauses.after_blocked())
@@ -289,6 +300,6 @@ class Mover:
 
 
 def _transfer_for(adoption: AdoptionSettings, limits: SinkLimits) -> Transfer:
-    if wants_sql_path(adoption):
+    if has_sql_path(adoption):
         return SqlTransfer(adoption, limits)
-    return new_transfer(adoption, limits, may_combine=True)
+    return new_transfer(adoption, limits)

@@ -3,7 +3,6 @@
 from collections.abc import Collection
 from typing import Final
 
-from relay.adopt.id_styles import record_style
 from relay.adopt.polling.transfer import Transfer
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -34,21 +33,23 @@ class Reporter:
         self._transfer = transfer
         self._adoption = transfer.adoption
         self._sinks = sinks
-        self._is_registered = self._has_logged_not_started = False
+        self._is_registered = self._is_taken = self._has_logged_not_started = False
         self._problem: str | None = None
         self._repeat_timer = Interval(ERROR_LOG_INTERVAL_S)
 
-    def register_table(self, share: int) -> None:
-        """Record once that the table feeds the relay, so that checks fail if no relay polls it any more."""
-        if self._is_registered or not share:
+    def register_table(self, share: int, *, is_taken: bool) -> None:
+        """Record that the table feeds the relay, so that checks fail if no relay polls it any more."""
+        is_current = self._is_registered and is_taken == self._is_taken
+        if is_current or not share:
             return
         adoption = self._adoption
         row = {"table": ".".join(adoption.adapter.table), "adoption": adoption.name, "sink": adoption.sink}
-        params = {**row, "is_permanent": adoption.is_bridge}
+        params = {**row, "is_permanent": adoption.is_bridge, "is_taken": is_taken}
         self._database.run(statement("admin/source_tables/note_adoption"), params)
-        record_style(self._database, adoption)
+        if not self._is_registered:
+            self._transfer.log_risks(self._sinks)
         self._is_registered = True
-        self._transfer.log_risks(self._sinks)
+        self._is_taken = is_taken
 
     def log_not_started(self) -> None:
         if not self._has_logged_not_started:

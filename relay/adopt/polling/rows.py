@@ -63,7 +63,9 @@ def read_metadata(
     if not ids:
         return {}
     library = adoption.adapter
-    metadata = SQL(statement("adopt/polling/rows/row_metadata")).format(**metadata_values(adoption, "j"))
+    metadata = SQL(statement("adopt/polling/rows/row_metadata")).format(
+        times=_times(library), stays_by=stays_by(adoption, "j")
+    )
     rows = conn.execute(read_statement(library, metadata), {**library.values(), "ids": ids, "save": True})
 
     def by_id(name: str) -> dict[str, str | None]:
@@ -80,33 +82,36 @@ def read_metadata(
     }
 
 
-def metadata_values(adoption: AdoptionSettings, alias: str) -> dict[str, Composable]:
-    """Return the SQL for the `times` and `stays_by` of the row `alias`."""
-    columns = adoption.adapter.installed.get(adoption.adapter.table, {})
-    times = [name for name, type_name in sorted(columns.items()) if type_name.startswith("timestamp")]
+def _times(library: Library) -> Composed:
+    """Return the SQL for the `times` of the row `j`."""
+    columns = library.installed.get(library.table, {})
+    names = [name for name, type_name in sorted(columns.items()) if type_name.startswith("timestamp")]
+    only_commas = Literal("," * (len(names) - 1))
+    return SQL(statement("adopt/polling/rows/times")).format(columns=_texts("j", names), only_commas=only_commas)
 
-    def texts(names: Sequence[str]) -> Composable:
-        return COMMA.join(
-            SQL(statement("adopt/polling/rows/row_text")).format(column=identifier(alias, name)) for name in names
-        )
 
-    only_commas = Literal("," * (len(times) - 1))
-    return {
-        "times": SQL(statement("adopt/polling/rows/times")).format(columns=texts(times), only_commas=only_commas),
-        "stays_by": SQL(statement("adopt/polling/rows/stays_by")).format(columns=texts(adoption.stay_if)),
-    }
+def stays_by(adoption: AdoptionSettings, alias: str) -> Composable:
+    """Return the SQL for the position in `stay_if` of the first column that has a value in the row `alias`."""
+    if not adoption.stay_if:
+        return SQL("null::text")
+    return SQL(statement("adopt/polling/rows/stays_by")).format(columns=_texts(alias, adoption.stay_if))
+
+
+def _texts(alias: str, names: Sequence[str]) -> Composed:
+    row_text = SQL(statement("adopt/polling/rows/row_text"))
+    return COMMA.join(row_text.format(column=identifier(alias, name)) for name in names)
 
 
 def metadata_of(
-    adoption: AdoptionSettings, times: str, stays_by: str | None, message_id: str | None, created_at: str | None
+    adoption: AdoptionSettings, times: str, position: str | None, message_id: str | None, created_at: str | None
 ) -> RowMetadata:
-    """Build `RowMetadata` from a statement's values, in which `stays_by` is a position in `stay_if`."""
-    column = adoption.stay_if[int(stays_by) - 1] if stays_by else None
+    """Build `RowMetadata` from a statement's values, in which `position` is that of `stays_by`."""
+    column = adoption.stay_if[int(position) - 1] if position else None
     return RowMetadata(times, column, message_id, created_at)
 
 
 class MessageIds:
-    """Uses a job's explicit message id, or else derives an id from the job's table, id, content and timestamps.
+    """Uses the message id from a job's adapter, or else derives one from the job's table, id, content and timestamps.
 
     A job that moves twice gets the same message id. A new job that reuses a lost job's id, after a failover or a
     restore, gets another one. A derived id is the version 5 UUID of a JSON array of those values. This class hashes the

@@ -3,20 +3,22 @@
 The statement handles only ordinary rows. A batch with any other row takes the Python path, which is the reference.
 """
 
-from collections.abc import Collection
 from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import DEEPEST
-from relay.adopt.libraries.custom_table.checks import JSON_TYPES
+from relay.adopt.libraries.custom_table.checks import JSON_TYPES, NUMBERS
+from relay.adopt.libraries.custom_table.fragments import TRUE
+from relay.adopt.libraries.custom_table.message_ids import message_id
 from relay.adopt.libraries.table import Table
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.limits import SinkLimits
-from relay.adopt.polling.table_transfer import STATEMENT_ERRORS, TableTransfer
+from relay.adopt.polling.table_transfer import TableTransfer
 from relay.adopt.polling.transfer import (
     COMPRESSED_FROM_BYTES,
+    JOB_ERRORS,
     LZ4_FROM_BYTES,
     MAX_ATTEMPTS,
     Batch,
@@ -29,6 +31,8 @@ from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff
 from relay.runtime.timers import Interval
 
+STATEMENT_ERRORS: Final = (*JOB_ERRORS, psycopg.ProgrammingError, psycopg.NotSupportedError)
+"""The errors of the statement after which the Python path may succeed, or give a clearer error."""
 MAX_HEADER_BYTES: Final = 4000
 """The size of the largest ordinary headers. Larger ones could hold a number with more digits than Python reads."""
 FIRST_PAUSE_S: Final = 0.02
@@ -55,25 +59,8 @@ class Moved(NamedTuple):
     """The ids of the jobs if separate statements must finish them, because the table has triggers or rules."""
 
 
-def wants_sql_path(adoption: AdoptionSettings) -> bool:
-    adapter = adoption.adapter
-    return adoption.is_bridge and isinstance(adapter, Table) and adapter.options.moves_in_sql
-
-
-def sql_path_obstacle(
-    conn: psycopg.Connection[Any], body_type: str | None, headers_type: str | None, stay_if: Collection[str]
-) -> str | None:
-    """Return why no row of a table can take the SQL path, or None. `headers_type` is None if it has no headers."""
-    # Casting a text could fail, and PostgreSQL would then quote it in its log.
-    if body_type not in JSON_TYPES:
-        return "body is not of type json or jsonb"
-    if headers_type not in (None, *JSON_TYPES):
-        return "headers is not of type json or jsonb"
-    if stay_if:
-        return "stay_if is set"
-    if conn.info.parameter_status("server_encoding") != "UTF8":
-        return "the database's encoding is not UTF8"
-    return None
+def has_sql_path(adoption: AdoptionSettings) -> bool:
+    return adoption.is_bridge and isinstance(adoption.adapter, Table)
 
 
 class SqlTransfer(TableTransfer):
@@ -83,8 +70,7 @@ class SqlTransfer(TableTransfer):
     large_batch = 5000
 
     def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None) -> None:
-        super().__init__(adoption, limits, may_combine=True)
-        self._obstacle: str | None = None
+        super().__init__(adoption, limits)
         self._was_refused = False
         self._pause = Interval(0.0)
         self._pause_lengths = Backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
@@ -93,7 +79,7 @@ class SqlTransfer(TableTransfer):
         self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode, *, rehearse: bool = False
     ) -> Batch:
         may_try = mode == _BRIDGE_MODE and not rehearse and not self._was_refused and self._pause.is_due()
-        if may_try and self._is_possible(conn):
+        if may_try and self._is_possible():
             batch = self._move_in_sql(conn, selection, mode)
             if batch is not None:
                 return batch
@@ -102,16 +88,16 @@ class SqlTransfer(TableTransfer):
         self._was_refused = False
         return batch
 
-    def _is_possible(self, conn: psycopg.Connection[Any]) -> bool:
-        """Return whether the table allows the SQL path. A migration can change that while the relay runs."""
-        options = self._table.options
-        types = self._table.sql.types
-        headers_type = types.get(options.headers) if options.headers else None
-        obstacle = sql_path_obstacle(conn, types.get(options.body), headers_type, self.adoption.stay_if)
-        if obstacle and obstacle != self._obstacle:
-            self._log_unused(obstacle)
-        self._obstacle = obstacle
-        return obstacle is None
+    def _is_possible(self) -> bool:
+        """Return whether any row can take the SQL path. A migration can change that while the relay runs."""
+        sql = self._table.sql
+        own_id = sql.options.message_id
+        has_numbers_as_ids = own_id is not None and sql.types.get(own_id) in NUMBERS
+        # In another encoding, only reading a row shows whether the relay could read its message.
+        return sql.is_utf8 and not has_numbers_as_ids
+
+    def _finishes_separately(self) -> bool:
+        return self._table.has_side_effects or not self._is_possible()
 
     def _move_in_sql(self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode) -> Batch | None:
         """Move a batch. Return None, without having written anything, if it has an unusual row."""
@@ -141,10 +127,7 @@ class SqlTransfer(TableTransfer):
         # If most batches have an unusual row, trying the statement for each would read them all twice.
         self._pause.restart(self._pause_lengths.next())
         if self._pause_lengths.failures == LOGGED_AFTER_FALLBACKS:
-            self._log_unused(reason)
-
-    def _log_unused(self, reason: str) -> None:
-        log.warning("rows move through Python", code="sql_path_unused", adoption=self.adoption.name, reason=reason)
+            log.info("rows move through Python", code="sql_path_unused", adoption=self.adoption.name, reason=reason)
 
     def _move_params(self, selection: Selection, mode: MoveMode) -> dict[str, Any]:
         priority_below, priority_above = _PRIORITIES[self._table.priority_direction()]
@@ -155,6 +138,7 @@ class SqlTransfer(TableTransfer):
             "priority_below": priority_below,
             "priority_above": priority_above,
             "max_attempts": MAX_ATTEMPTS,
+            "sends_bytes": self.adoption.otherwise == "raw",
             "deepest": DEEPEST,
             "header_bytes": MAX_HEADER_BYTES,
             "compressed_from_bytes": COMPRESSED_FROM_BYTES,
@@ -162,28 +146,48 @@ class SqlTransfer(TableTransfer):
         }
 
     def _move_statement(self, above_floor: Composable) -> Composed:
+        sql = self._table.sql
         finishes = not self._finishes_separately()
+        has_text_headers = sql.options.headers is not None and sql.types[sql.options.headers] not in JSON_TYPES
         return _sql(
             "move",
             take=self._typed_take(above_floor),
+            body=self._body(),
+            message_id=message_id(sql, "j", SQL("b.content")),
             is_body_shallow=_sql("is_shallow", text=SQL("b.text")),
             are_headers_shallow=_sql("is_shallow", text=SQL("j.headers")),
+            are_headers_json=_sql("are_headers_json") if has_text_headers else TRUE,
             finished=self._finished_cte() if finishes else SQL(""),
             result=_sql("finished_result" if finishes else "unfinished_result"),
         )
 
+    @property
+    def _body_type(self) -> str:
+        return self._table.sql.types[self._table.options.body]
+
     def _typed_take(self, above_floor: Composable) -> Composed:
-        """Return the statement `take` with the body as json, and with the message's id and creation time."""
+        """Return the statement `take` with a JSON body as json, and with the message's creation time."""
         table = self._table
+        body = table.sql.values()["body"]
         # A json value needs no conversion, so it is copied without being compressed again.
-        body = table.sql.typed_body()
-        if table.sql.types[table.options.body] == "jsonb":
-            body = _sql("jsonb_body", value=body)
+        if self._body_type == "json":
+            body = table.sql.body_as("json")
+        elif self._body_type == "jsonb":
+            body = _sql("jsonb_body", value=table.sql.body_as("jsonb"))
         written_at = table.statement("written_time") if table.has("created_at") else SQL("null::timestamptz")
-        metadata = _sql("metadata", message_id=table.names()["message_id"], written_at=written_at)
-        return table.statement(
-            "take", body=body, metadata=metadata, metadata_names=_sql("metadata_names"), above_floor=above_floor
-        )
+        return self._take_with_metadata(above_floor, written_at, body=body)
+
+    def _body(self) -> Composed:
+        if self._body_type in JSON_TYPES:
+            return _sql("json_body")
+        return _sql("other_body", content=SQL("j.body") if self._body_type == "bytea" else _sql("text_content"))
+
+    def _finished_cte(self) -> Composed:
+        """Return the CTE that finishes the jobs whose messages the CTE `inserted` has written."""
+        table = self._table
+        finish = table.statement(table.finishing()[0], among_ids=table.among_locked_ids(_sql("ids_if_routed")))
+        waits = table.sql.waiting() if table.options.changes else SQL("false")
+        return _sql("finished", finish=finish, waits=waits)
 
 
 def _sql(name: str, **parts: Composable) -> Composed:

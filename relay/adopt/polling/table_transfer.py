@@ -1,4 +1,4 @@
-"""The transfer for custom tables. Their SQL is generated, so it can combine statements and use a scan floor."""
+"""The transfer for custom tables. Their SQL is generated, so it can read a batch at once and use a scan floor."""
 
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from typing import Any, Final
@@ -8,42 +8,32 @@ from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import Job
 from relay.adopt.libraries.custom_table.fragments import TRUE, part
+from relay.adopt.libraries.custom_table.message_ids import message_id
 from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
 from relay.adopt.libraries.table import Table
-from relay.adopt.polling.conversion import MOVE_ALL, Move, MoveMode
+from relay.adopt.polling.conversion import MOVE_ALL, MoveMode
 from relay.adopt.polling.limits import SinkLimits
 from relay.adopt.polling.reading import SkippedJob, jobs_of, read_rows, with_byte_limit
-from relay.adopt.polling.rows import RowMetadata, metadata_of, metadata_values
+from relay.adopt.polling.rows import RowMetadata, metadata_of, stays_by
 from relay.adopt.polling.scan_floor import ScanFloor
-from relay.adopt.polling.transfer import JOB_ERRORS, Batch, BatchRefused, Selection, Transfer, transfer_sql
+from relay.adopt.polling.transfer import Batch, Selection, Transfer, transfer_sql
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.runtime.log import log
-from relay.runtime.timers import Interval
 
 MAX_LOCK_SEARCHES: Final = 10
-STEPWISE_S: Final = 60.0
-"""Seconds for which batches use separate statements, after the database has refused a combined one."""
-STATEMENT_ERRORS: Final = (*JOB_ERRORS, psycopg.ProgrammingError, psycopg.NotSupportedError)
-"""The errors of a combined statement after which simpler statements may succeed, or give a clearer error."""
 
 
 class TableTransfer(Transfer):
-    """Reads a batch with one statement and, if the table has no triggers, writes and finishes it with a second one.
-
-    Args:
-        may_combine: the caller handles `BatchRefused` by rolling back and trying again.
-    """
+    """Reads a batch, with the metadata of its rows, in one statement."""
 
     has_only_row_locks = True
 
-    def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None, *, may_combine: bool) -> None:
+    def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None) -> None:
         super().__init__(adoption, limits)
         self._table = Table.of(adoption.adapter)
         self.has_keys = self._table.options.key is not None
         self.scan_floor = ScanFloor(adoption)
-        self._may_combine = may_combine
-        self._stepwise = Interval(STEPWISE_S)
         self._revision: object = None
 
     def floor(self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool) -> str | None:
@@ -66,8 +56,8 @@ class TableTransfer(Transfer):
         rows = self._lock_rows(conn, selection, self._take_params(selection, mode), self._take_statement)
         is_dated = mode.keeps_created_at
         metadata = {
-            job_id: metadata_of(self.adoption, times, stays_by, message_id, written_at if is_dated else None)
-            for job_id, *_, times, stays_by, message_id, written_at in rows
+            job_id: metadata_of(self.adoption, "", stay_column, given_id, written_at if is_dated else None)
+            for job_id, *_, stay_column, given_id, written_at in rows
         }
         return list(jobs_of(self.adoption, rows)), metadata
 
@@ -102,37 +92,17 @@ class TableTransfer(Transfer):
     def _take_statement(self, above_floor: Composable) -> Composed:
         table = self._table
         written_at = table.statement("written_at") if table.has("created_at") else SQL("null::text")
-        metadata = table.statement("metadata", written_at=written_at, **metadata_values(self.adoption, "t"))
-        names = table.statement("metadata_names")
-        take = table.statement("take", metadata=metadata, metadata_names=names, above_floor=above_floor)
-        return with_byte_limit(take, names)
+        metadata = transfer_sql("table_metadata", message_id=message_id(table.sql, "n", SQL("n.body")))
+        return with_byte_limit(self._take_with_metadata(above_floor, written_at), metadata)
 
-    def _write_and_finish(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
-        if self._finishes_separately() or not self._stepwise.is_due():
-            return super()._write_and_finish(conn, moves, mode)
-        final_clause = self._cached(conn, "ending", lambda: transfer_sql("and_finish", finished=self._finished_cte()))
-        try:
-            ((finished, still_waiting),) = self._insert(conn, moves, mode, final_clause)
-        except STATEMENT_ERRORS:
-            finished = still_waiting = 0
-        has_repeated_id = len({move.job.id for move in moves}) != len(moves)
-        if still_waiting or finished != len(moves) or has_repeated_id:
-            self._stepwise.restart()
-            raise BatchRefused
-        return []
+    def _take_with_metadata(self, above_floor: Composable, written_at: Composable, **instead: Composable) -> Composed:
+        table = self._table
+        metadata = table.statement("metadata", written_at=written_at, stays_by=stays_by(self.adoption, "t"))
+        names = table.statement("metadata_names")
+        return table.statement("take", metadata=metadata, metadata_names=names, above_floor=above_floor, **instead)
 
     def _sample(self) -> Composed:
         return super()._sample() if self.adoption.scheduled == "now" else self._table.due_sample()
-
-    def _finishes_separately(self) -> bool:
-        return self._table.has_side_effects or not self._may_combine
-
-    def _finished_cte(self) -> Composed:
-        """Return the CTE that finishes the jobs whose messages the CTE `inserted` has written."""
-        table = self._table
-        finish = table.statement(table.finishing()[0], among_ids=table.among_locked_ids(transfer_sql("ids_if_routed")))
-        waits = table.sql.waiting() if table.options.changes else SQL("false")
-        return transfer_sql("finished", finish=finish, waits=waits)
 
     def _overrides(self) -> Mapping[str, Composable]:
         return {"among_ids": self._table.among_locked_ids(part("ids"))}
@@ -146,10 +116,10 @@ class TableTransfer(Transfer):
         return super()._cached(conn, key, compose)
 
 
-def new_transfer(adoption: AdoptionSettings, limits: SinkLimits | None, *, may_combine: bool) -> Transfer:
+def new_transfer(adoption: AdoptionSettings, limits: SinkLimits | None) -> Transfer:
     """Return the transfer that suits the adoption's adapter."""
     if isinstance(adoption.adapter, Table):
-        return TableTransfer(adoption, limits, may_combine=may_combine)
+        return TableTransfer(adoption, limits)
     return Transfer(adoption, limits)
 
 
@@ -162,5 +132,4 @@ def move(
     limits: SinkLimits | None = None,
 ) -> Batch:
     """Transfer a single batch of any adapter outside the polling loop. See `Transfer.move`."""
-    transfer = new_transfer(adoption, limits, may_combine=False)
-    return transfer.move(conn, Selection(limit, skipped_ids), mode)
+    return new_transfer(adoption, limits).move(conn, Selection(limit, skipped_ids), mode)

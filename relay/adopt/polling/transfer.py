@@ -89,7 +89,7 @@ class FinishRefused(Exception):
 
 
 class BatchRefused(Exception):
-    """A batch could not be moved with combined statements. The next attempt uses simpler ones, which show the cause."""
+    """The SQL path could not move a batch. The next attempt takes the Python path, which shows the cause."""
 
 
 class SinkConflict(Exception):
@@ -168,9 +168,13 @@ class Transfer:
         if bytes_to_compress > LZ4_FROM_BYTES:
             conn.execute(statement("adopt/polling/transfer/prefer_lz4"))
         if moves:
-            refused = self._write_and_finish(conn, moves, mode)
+            refused = self.write(conn, moves, mode)
             skipped = skipped + refused
             moves = _without(moves, refused)
+        if moves:
+            # A savepoint would get its own transaction id, but a cut-over's rollback recognizes the finished rows by
+            # the id of this transaction. So no savepoint is used.
+            self._finish(conn, [move.job for move in moves])
         reserved = sum(move.job.reserved for move in moves)
         body_bytes = sum(len(move.job.body) for move in moves)
         return Batch(len(moves), reserved, skipped=skipped, body_bytes=body_bytes)
@@ -197,7 +201,7 @@ class Transfer:
             """Write the messages that a route matches, and return the others."""
             try:
                 with conn.transaction():
-                    if message_ids := {message_id for (message_id,) in self._insert(conn, part, mode, final_clause)}:
+                    if message_ids := {message_id for (message_id,) in self._insert(conn, part, mode)}:
                         raise _Unrouted(message_ids)
             except _Unrouted as error:
                 routed = [move for move in part if move.message_id not in error.message_ids]
@@ -205,7 +209,6 @@ class Transfer:
                 return unrouted + (insert(routed) if routed else [])
             return []
 
-        final_clause = SQL(statement("adopt/polling/transfer/unrouted"))
         written = bisect_batch(moves, insert, is_job_error)
         unrouted_jobs = [skip(move.job, "no route matches its kind") for part in written.results for move in part]
         refused_jobs = [
@@ -262,18 +265,8 @@ class Transfer:
             **take_params(self.adoption),
         }
 
-    def _write_and_finish(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
-        refused = self.write(conn, moves, mode)
-        if written := _without(moves, refused):
-            # A savepoint would get its own transaction id, but a cut-over's rollback recognizes the finished rows by
-            # the id of this transaction. So no savepoint is used.
-            self._finish(conn, [move.job for move in written])
-        return refused
-
-    def _insert(
-        self, conn: psycopg.Connection[Any], moves: Sequence[Move], mode: MoveMode, final_clause: SQL
-    ) -> psycopg.Cursor[Any]:
-        """Insert the messages with a statement whose last part is `final_clause`."""
+    def _insert(self, conn: psycopg.Connection[Any], moves: Sequence[Move], mode: MoveMode) -> psycopg.Cursor[Any]:
+        """Insert the messages, and select the ids of those that no route matches."""
         adoption = self.adoption
         adapter = adoption.adapter
         # One JSON text is several times as quick to build as an array for each column.
@@ -301,10 +294,8 @@ class Transfer:
         columns = saved_columns(conn, adapter) if saves_rows else []
         query = self._cached(
             conn,
-            (final_clause.as_string(conn), *columns),
-            lambda: transfer_sql(
-                "insert", save=save_statement(adapter, columns, **self._overrides()), result=final_clause
-            ),
+            ("insert", *columns),
+            lambda: transfer_sql("insert", save=save_statement(adapter, columns, **self._overrides())),
         )
         return conn.execute(query, {**adapter.values(), **params})
 

@@ -34,6 +34,7 @@ REQUESTS: Final = {
 }
 """What to enter, by the name of the fact, or by the type of the sink for the message."""
 YES: Final = ("y", "yes")
+ZONE_REQUEST: Final = "This question needs the name of a zone. Enter the zone, such as UTC or Europe/Oslo"
 ACTIVE_JOB_QUESTION: Final = (
     "Are the classes Active Job classes (subclasses of ApplicationJob), and not plain Sidekiq jobs?"
 )
@@ -46,6 +47,10 @@ class Question(NamedTuple):
     text: str
     agreement: tuple[str, ...] = YES
     """The answers that keep the proposal. There are none if the user must state the time zone."""
+
+
+class WentBack(Exception):
+    """The user has entered "back" at the last prompt. `Dialogue.run` then asks about the message again."""
 
 
 class Dialogue:
@@ -62,26 +67,42 @@ class Dialogue:
         self._screens: dict[Fact, list[str]] = {}
         """The lines that were last shown for each fact."""
         self._current_fact: Fact | None = None
-
-    def run(self) -> Examination:
-        """Return the confirmed examination. A fact from an option is asked only if something about it is open."""
+        given_facts = [fact for fact in FACTS if fact in request.facts or fact.name in request.accepted]
+        self._given_sql = {fact: self._sql(fact) for fact in given_facts}
+        """The SQL of each fact from an option, until the fact has been shown."""
         if sys.stdout.isatty():
             with suppress(ImportError):
                 import_module("readline")  # The arrow keys then bring back an answer to correct.
         _print(INTRODUCTION)
-        request = self._request
-        given_sql = {fact: self._sql(fact) for fact in FACTS if fact in request.facts or fact.name in request.accepted}
+
+    def run(self) -> Examination:
+        """Return the confirmed examination. A fact from an option is asked only if something about it is open."""
         while fact := next((fact for fact in FACTS if not self._is_confirmed(fact)), None):
             if fact is MESSAGE:
                 self._examination = self._examination.following_records()
             self._show(fact)
             sql = self._sql(fact)
-            is_given = sql is not None and given_sql.pop(fact, None) == sql
+            is_given = sql is not None and self._given_sql.pop(fact, None) == sql
             if is_given and not (self._open_questions(fact) or self._lacks_job_type(fact)):
                 self._confirmed[fact] = sql
             else:
                 self._ask(fact)
         return self._examination
+
+    def ask_for_consent(self, question: str) -> None:
+        """Return if the user agrees to the last question. Raises `click.Abort` or `WentBack` otherwise."""
+        while (answer := _read(f"{question} Enter y, n or back").lower()) not in (*YES_OR_NO, "back"):
+            pass
+        if answer == "back":
+            self._go_back_to(MESSAGE)
+            raise WentBack
+        if answer not in YES:
+            raise click.Abort
+
+    def _go_back_to(self, fact: Fact) -> None:
+        self._confirmed.pop(fact, None)
+        self._screens = {}
+        self._current_fact = None
 
     def _sql(self, fact: Fact) -> str | None:
         return Screens(self._examination).sql(fact)
@@ -116,9 +137,8 @@ class Dialogue:
         # The only guess about a sent row is that it is deleted, which `_confirmation` asks about.
         guesses = {} if fact is DONE else request.unanswered(examination.guesses(fact))
         doubts = request.unanswered({name: doubt.text for name, doubt in examination.doubts(fact).items()})
-        if zone_question := doubts.pop("time_zone", None) or guesses.pop("time_zone", None):
-            guesses.pop("time_zone", None)
-            yield Question(f"{_without_advice(zone_question)} Enter the zone, such as UTC or Europe/Oslo", ())
+        if zone_question := doubts.pop("time_zone", None):
+            yield Question(f"{zone_question} Enter the zone, such as UTC or Europe/Oslo", ())
         for name, texts in guesses.items():
             value = examination.draft.value_of(name)
             proposal = f" The proposal is: --set {name}={value}." if name in HIDDEN_SETTINGS else ""
@@ -169,12 +189,13 @@ class Dialogue:
             if question and word in question.agreement:
                 return True
             if word == "back":
-                self._confirmed.pop(DONE if fact is MESSAGE else ROWS, None)
-                self._screens = {}
-                self._current_fact = None
+                self._go_back_to(DONE if fact is MESSAGE else ROWS)
                 return False
             if word in (*YES_OR_NO, ""):
-                prompt = request if word.startswith("n") and not asks_for_zone else prompt
+                if asks_for_zone:
+                    prompt = ZONE_REQUEST
+                elif word.startswith("n"):
+                    prompt = request
                 continue
             try:
                 self._apply(

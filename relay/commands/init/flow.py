@@ -4,7 +4,8 @@ import logging
 import os
 import shlex
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -23,7 +24,7 @@ from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.init import migration, script
 from relay.commands.init.console import Console, fitted
-from relay.commands.init.dialogue import Dialogue
+from relay.commands.init.dialogue import Dialogue, WentBack
 from relay.commands.init.screens import Screens
 from relay.commands.init.service import ask_for_service
 from relay.commands.init.setup import connector, report_remaining, setup_database
@@ -73,10 +74,11 @@ class Flow:
                 raise UsageError(f"--url differs from {base.database_origin()}, which relay run would use")
             with setup_database(self.options, base) as database:
                 file.service = self._service(database, file, base)
-                proposal = self._confirmed(database, propose(database, file, base.sources, self.request, print_notice))
-                if proposal.names:
-                    _report_former_sink(proposal.names, proposal.text)
-                self._install(database, self._with_consumer_group(proposal))
+                proposal = propose(database, file, base.sources, self.request, print_notice)
+                if self._is_interactive and isinstance(proposal, TableProposal):
+                    self._set_up_in_terminal(database, Dialogue(proposal, self.request, self._inspector))
+                else:
+                    self._install(database, self._confirmed(database, proposal), confirm)
 
     @property
     def _console(self) -> Console:
@@ -108,12 +110,15 @@ class Flow:
         # A container that restarts must not wait for a count of the table, or for its broker.
         if self.has_consent and proposal.text == proposal.file.text:
             return proposal
-        if self._is_interactive:
-            return self._confirm_in_terminal(proposal)
         return script.confirm_by_options(proposal, self.request, self._inspector, self._console).proposal
 
-    def _confirm_in_terminal(self, proposal: TableProposal) -> TableProposal:
-        examination = Dialogue(proposal, self.request, self._inspector).run()
+    def _set_up_in_terminal(self, database: Database, dialogue: Dialogue) -> None:
+        while True:
+            with suppress(WentBack):
+                return self._install(database, self._confirm_in_terminal(dialogue), dialogue.ask_for_consent)
+
+    def _confirm_in_terminal(self, dialogue: Dialogue) -> TableProposal:
+        examination = dialogue.run()
         if self.options.as_json:
             # The dialogue's count of finished rows may be that of an earlier update.
             script.report(
@@ -145,14 +150,17 @@ class Flow:
         group = migration.ask_for_consumer_group(topic.constant)
         return with_consumer_group(proposal, sink.name, group) if group else proposal
 
-    def _install(self, database: Database, proposal: Proposal) -> None:
-        """Write the file and prepare the database, if the user agrees."""
+    def _install(self, database: Database, proposal: Proposal, ask: Callable[[str], None]) -> None:
+        """Write the file and prepare the database. `ask` raises an error unless the user agrees."""
+        if proposal.names:
+            _report_former_sink(proposal.names, proposal.text)
+        proposal = self._with_consumer_group(proposal)
         installation = plan_installation(database, proposal, has_consent=self.has_consent)
         file = proposal.file
         if installation.changes_file or (installation.changes_database and not self.has_consent):
             self._preview_installation(database, proposal, installation)
             if not (self.has_consent or self.dry_run):
-                confirm(f"Write {file.path}, and install this?" if installation.changes_file else "Install this?")
+                ask(f"Write {file.path}, and install this?" if installation.changes_file else "Install this?")
         if self.dry_run:
             return
         if installation.changes_file:

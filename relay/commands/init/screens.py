@@ -38,7 +38,7 @@ class Screens:
         self._sink = examination.sink
         keys = dict(self._draft.keys)
         self._sends_tombstones = remove_tombstones(keys)
-        stated = TableOptions.model_validate({name: keys[name] for name in _STATED_SETTINGS if name in keys})
+        stated = TableOptions.model_validate({name: keys[name] for name in (*_STATED_SETTINGS, "done") if name in keys})
         sql = examination.table.sql
         options = sql.options.model_copy(update={name: getattr(stated, name) for name in _STATED_SETTINGS})
         self._sql = replace(sql, options=options)
@@ -118,7 +118,7 @@ class Screens:
             parts["attributes"] = unwrapped(f"({headers.removeprefix(ATTRIBUTES_START)}")
         if self._draft.delay:
             parts["at"] = self._source(options.run_at)
-        if (message_id := self._source(options.own_message_id)).endswith(JID_END):
+        if (message_id := self._source(options.message_id)).endswith(JID_END):
             parts["jid"] = unwrapped(message_id.removeprefix(JID_START).removesuffix(JID_END))
         return parts
 

@@ -56,7 +56,6 @@ def set_up_for_delivery(options: Globals, on_notice: NoticeCallback) -> Setup:
         setup.install_schema()
         setup.grant()
         setup.add_sinks()
-        setup.record_id_styles()
     return setup
 
 

@@ -16,7 +16,7 @@ hashtextextended({id}, 0) not in (select unnest(h.skipped) from relay.head_start
 {queue} = any (%(queues)s::text[])
 
 -- name: of_kinds
-{kind} like any (%(kinds)s::text[])
+{kind} collate "C" like any (%(kinds)s::text[])
 
 -- name: same_formats
 current_setting('TimeZone') in ('UTC', 'Etc/UTC', 'GMT') and current_setting('DateStyle') ~ '^ISO'

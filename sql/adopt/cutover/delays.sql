@@ -12,7 +12,7 @@ declare
   v_job record;
   v_needs_no_note boolean;
 begin
-  select h.share, h.ends[1] into v_share, v_end from relay.head_starts h where h.adoption = %(adoption)s;
+{enter_zone}  select h.share, h.ends[1] into v_share, v_end from relay.head_starts h where h.adoption = %(adoption)s;
   if (v_end > clock_timestamp() and v_end <= clock_timestamp() + %(seconds)s * interval '1 s') is not true
      or current_setting('relay.rolling_back', true) = 'on' then
     return new;
@@ -42,7 +42,7 @@ begin
   end if;
   v_needs_no_note := {is_precise} and (v_due > clock_timestamp()) is not true;
   insert into relay.own_delayed_jobs (adoption, due_at, job_id, source, original, delayed)
-  values (%(adoption)s, greatest(v_due, clock_timestamp()), v_id, {table}::regclass, new.{column}::text, v_job.{column}::text);
+  values (%(adoption)s, greatest(v_due, clock_timestamp()), v_id, {table}::regclass, new.{column}::text, {delayed});
   return v_job;
 exception
   when others then
@@ -53,6 +53,9 @@ exception
     end if;
     return new;
 end
+
+-- name: delayed
+v_job.{column}::text
 
 -- name: job
 -- The reference to the table makes each session replan the statement after a column's type has changed.
@@ -109,4 +112,4 @@ update {jobs} t set {column} = n.original::{type}
 delete from relay.delayed_jobs d where d.ctid = any (%(places)s::tid[])
 
 -- name: is_noted
-(({id}, t.{column}::text) in (select d.job_id, d.delayed from relay.delayed_jobs d where d.adoption = %(adoption)s))
+(({id}, {value}) in (select d.job_id, d.delayed from relay.delayed_jobs d where d.adoption = %(adoption)s))

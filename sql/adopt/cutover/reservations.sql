@@ -12,7 +12,7 @@ declare
   v_version text;
   v_restored record;
 begin
-  -- In a serializable transaction, this trigger's reads could make another transaction fail.
+{enter_zone}  -- In a serializable transaction, this trigger's reads could make another transaction fail.
   if pg_trigger_depth() > 1 or current_setting('transaction_isolation') = 'serializable'
      or 'on' in (current_setting('relay.moving', true), current_setting('relay.rolling_back', true)) then
     return null;
@@ -116,9 +116,12 @@ select s.row_ctid::text
 
 -- name: rows
 -- Reserved jobs as rows of the native table. This replaces that table in the statements of a move.
-(select {columns}, r.native ->> '' as relay_finished_by
-   from (select {native} as native, json_populate_record(null::{jobs}, {native}) as job
+(select {columns}, r.native ->> '' as relay_finished_by, r.reserved_at as relay_reserved_at
+   from (select {native} as native, s.reserved_at, json_populate_record(null::{jobs}, {native}) as job
            from relay.reserved_jobs s where s.ctid = any ({places}::tid[]) offset 0) r)
+
+-- name: write_position
+t.relay_reserved_at
 
 -- name: finished_by
 j.relay_finished_by

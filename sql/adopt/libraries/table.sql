@@ -10,13 +10,17 @@
     from {jobs} t
    where {waiting} and {above_floor} and {due_soon}
      and ({due} or {is_due} and not (%(scheduled)s and {is_noted}))
-     and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-     and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+     and {adopt/libraries/table/is_selected}
      and {not_staying}
      and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
    order by {order}
    limit %(limit)s
      for update of t skip locked
+
+-- name: is_selected
+-- Before PostgreSQL 18, `like` refuses a case-insensitive collation.
+(%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
+and (%(kinds)s::text[] is null or {kind} collate "C" like any (%(kinds)s::text[]))
 
 -- name: take_keys
 -- Like `take`, for a table with keys. A job must not overtake a job of its key that a worker holds, because that job may fail and
@@ -51,7 +55,7 @@ select distinct f.key
 with ahead as materialized (
   select a.id
     from (select {id} as id,
-                 bool_or(not {not_staying} or {is_failing}) over (partition by {any_key} order by not {is_unplaced}, {order})
+                 bool_or(not {not_staying} or {is_failing}) over (partition by {any_key} order by not {is_unplaced}, {key_order})
                    as is_blocked
             from {jobs} t
            where cardinality(%(blocked_keys)s::text[]) > 0
@@ -62,8 +66,7 @@ with ahead as materialized (
     from {jobs} t
    where {waiting} and {above_floor} and {due_soon}
      and ({due} or {is_due} and not (%(scheduled)s and {is_noted}))
-     and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-     and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+     and {adopt/libraries/table/is_selected}
      and {not_staying}
      and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
      and ({key} is null
@@ -71,7 +74,7 @@ with ahead as materialized (
              and {key} <> all (%(locked_keys)s::text[])
              and {key} <> all (array(select {key} from {stored} t
                                       where {running} and {above_floor} and {key} is not null and {is_noted} is not true)))
-   order by {order}
+   order by {key_order}
    limit %(limit)s + %(spare)s  -- other sessions may have locked the first rows
 )
 
@@ -88,19 +91,21 @@ select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as ke
        {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers {metadata}
   from {jobs} t
  where {waiting} and {id} is not null
-   and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-   and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+   and {adopt/libraries/table/is_selected}
    and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
    and ({key} is null or (select count(*) from unfinished) < 1000
                          and {key} <> all (array(select u.key from unfinished u where u.key is not null)))
- order by {order}
+ order by {key_order}
 
 -- name: save
 select j.relay_id as id, {saved} as job
   from (select t.*, {id} as relay_id from {jobs} t where %(save)s and {among_ids}) j
 
 -- name: message_ids
-select {id}, {message_id} from {jobs} t where {among_ids}
+select j.id, {id_of_job}
+  from (select {id} as id, {kind} as kind, {key} as key, {headers} as headers, {body} as body, {message_id} as own_id,
+               {row_facts} as row_facts
+          from {jobs} t where {among_ids}) j
 
 -- name: created_at
 select {id}, {adopt/libraries/table/written_at} from {jobs} t where {among_ids}
@@ -113,11 +118,11 @@ select {id}, {adopt/libraries/table/written_at} from {jobs} t where {among_ids}
 case when {created_at} between 'epoch' and now() then greatest({created_at}, case when {run_at} <= now() then {run_at} end) end
 
 -- name: metadata
--- The fields of `RowMetadata` as extra columns of `take`, which saves a mover three statements.
-, {times} as times, {stays_by} as stays_by, {message_id} as message_id, {written_at} as written_at
+-- Extra columns of `take`, from which a mover gets the fields of `RowMetadata` without further statements.
+, {stays_by} as stays_by, {message_id} as own_id, {row_facts} as row_facts, {written_at} as written_at
 
 -- name: metadata_names
-, times, stays_by, message_id, written_at
+, stays_by, own_id, row_facts, written_at
 
 -- name: has_side_effects
 -- Whether an update or a delete can run a trigger or a rule, and whether the table is partitioned.
@@ -167,11 +172,10 @@ update {jobs} t set {changes} where {among_ids}
 -- name: sample
 select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
        {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers,
-       extract(epoch from now() - {created_at})::float8 as age
+       case when isfinite({created_at}) then extract(epoch from now() - {created_at})::float8 end as age
   from {jobs} t
  where {waiting}
-   and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-   and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+   and {adopt/libraries/table/is_selected}
  order by {order}
  limit %(limit)s
 
@@ -183,10 +187,9 @@ select {kind} as kind, {queue} as queue,
        count(*) filter (where ({waiting}) and {attempts} > 0) as retrying,
        count(*) filter (where {failed}) as failed,
        count(*) filter (where {running}) as running,
-       extract(epoch from now() - min({since}) filter (where ({waiting}) and ({due})))::float8 as oldest,
+       extract(epoch from now() - min({since}) filter (where ({waiting}) and ({due}) and isfinite({since})))::float8 as oldest,
        null::bigint as recent
   from {jobs} t
  where (({waiting}) or ({failed}) or ({running}))
-   and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-   and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+   and {adopt/libraries/table/is_selected}
  group by 1, 2

@@ -24,3 +24,6 @@ update {table} t set {column} = t.{column}
 -- name: brief_wait
 -- Much less than deadlock_timeout, whose default is one second.
 select set_config('lock_timeout', '200ms', true)
+
+-- name: enter_zone
+select set_config('TimeZone', %(zone)s, true)

@@ -8,12 +8,14 @@
 with jobs as materialized (
   select j.*
     from (select j.*, row_number() over in_order as ordinal, sum(j.size) over in_order as bytes
-            from (select j.*, octet_length(b.text) as size, {adopt/polling/sql_transfer/is_ordinary} as is_ordinary
+            from (select j.id, j.queue, j.kind, j.key, j.run_at, j.attempts, j.max_attempts, j.priority, j.headers, j.written_at,
+                         b.payload, b.body, octet_length(b.content) as size, i.message_id,
+                         {adopt/polling/sql_transfer/is_ordinary} as is_ordinary
                     from (
 {take}
                          ) j
-                   -- The offset makes PostgreSQL decompress a body only once.
-                   cross join lateral (select j.body::text offset 0) b (text)) j
+                   cross join lateral ({body}) b (content, payload, text, body)
+                   cross join lateral (select replace({message_id} collate "C", '-', '') offset 0) i (message_id)) j
           window in_order as (rows unbounded preceding)) j
    where j.ordinal = 1 or coalesce(j.bytes, 0) <= %(bytes)s
 ), batch as materialized (
@@ -24,8 +26,8 @@ with jobs as materialized (
          ) end as compression
     from jobs j
 ), inserted as (
-  insert into relay.outbox (sink, kind, key, payload, headers, message_id, run_at, attempts, max_attempts, priority, created_at)
-  select %(sink)s::text, j.kind, j.key, j.body, {adopt/polling/sql_transfer/headers}, j.message_id::uuid,
+  insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority, created_at)
+  select %(sink)s::text, j.kind, j.key, j.payload, j.body, {adopt/polling/sql_transfer/headers}, j.message_id::uuid,
          case when j.run_at > clock_timestamp() then j.run_at end, m.attempts, {adopt/polling/transfer/attempt_limit},
          case when j.priority < %(ordinary_priority)s then %(priority_below)s::text
               when j.priority > %(ordinary_priority)s then %(priority_above)s::text end,
@@ -38,17 +40,33 @@ with jobs as materialized (
 {finished}
 select b.jobs, b.bytes, b.is_ordinary, {result} from batch b where b.jobs > 0
 
+-- name: json_body
+-- The body of the job j as it is measured and hashed, as json, as the text of that json, and as bytes if it is not JSON.
+-- The offset makes PostgreSQL decompress a body only once.
+select v.text, j.body, v.text, null::bytea from (select j.body::text offset 0) v (text)
+
+-- name: other_body
+-- Like `json_body`, for a body of text or bytes. `content` is SQL for its bytes.
+select j.body, v.payload, v.payload::text, case when v.payload is null then {content} end
+  from (select relay.as_json({content}) offset 0) v (payload)
+
+-- name: text_content
+convert_to(j.body, 'UTF8')
+
 -- name: is_ordinary
--- Whether the job j, whose body has the text b.text, is certain to become a plain message with the id that it states. Only Python
--- measures the depth of JSON, and it cannot read a number with thousands of digits. It reads a header with an exponent as a float.
-(octet_length(b.text) <= %(message_bytes)s
- and {is_body_shallow}
- and j.id is not null and length(j.kind) between 1 and 255
- and length(j.message_id) = 32 and j.message_id collate "C" !~ '[^0-9a-fA-F]'
+-- Whether the job j, with the body b and the id i, is certain to become a plain message. Only Python measures the depth of JSON,
+-- and hashes an id that is no UUID. It cannot read a header with thousands of digits, and reads one with an exponent as a float.
+(octet_length(b.content) <= %(message_bytes)s
+ and case when b.text is null then %(sends_bytes)s else {is_body_shallow} end
+ and j.id is not null and length(j.kind) between 1 and 255 and j.stays_by is null
+ and length(i.message_id) = 32 and i.message_id !~ '[^0-9a-fA-F]'
  and (j.run_at is null or j.run_at <= now() or j.run_at < 'infinity' and (j.run_at = any ({adopt/cutover/head_start/ends})) is not true)
- and (j.headers is null or j.headers = 'null'
+ and (j.headers is null or j.headers in ('', 'null')
       or starts_with(ltrim(j.headers collate "C", E' \t\r\n'), '{{') and octet_length(j.headers) <= %(header_bytes)s and {are_headers_shallow}
-         and j.headers collate "C" !~ '[,:[[:space:]]-?[0-9.]+[eE][-+]?[0-9]+[],}}[:space:]]'))
+         and j.headers collate "C" !~ '[,:[[:space:]]-?[0-9.]+[eE][-+]?[0-9]+[],}}[:space:]]' and {are_headers_json}))
+
+-- name: are_headers_json
+relay.as_json(convert_to(j.headers, 'UTF8')) is not null
 
 -- name: is_shallow
 -- Whether JSON text has too few brackets to be nested too deeply.
@@ -57,7 +75,7 @@ select b.jobs, b.bytes, b.is_ordinary, {result} from batch b where b.jobs > 0
 
 -- name: headers
 -- See `message_headers`.
-case when j.headers is null or j.headers = 'null' then '{{}}'
+case when j.headers is null or j.headers in ('', 'null') then '{{}}'
      else (select h.value - array(select k.name from jsonb_object_keys(h.value) k (name) where starts_with(k.name collate "C", 'relay.'))
              from (select j.headers::jsonb offset 0) h (value)) end
 || jsonb_build_object('adopted_from', %(adoption)s::text, 'native_id', j.id)
@@ -66,16 +84,20 @@ case when j.headers is null or j.headers = 'null' then '{{}}'
         when j.attempts > 0 then jsonb_build_object('native_attempts', j.attempts)
         else '{{}}' end
 
--- name: metadata
--- The extra columns of `take`.
-, replace({message_id} collate "C", '-', '') as message_id, {written_at} as written_at
-
--- name: metadata_names
-, message_id, written_at
-
 -- name: jsonb_body
 -- A cast would parse the text again.
 to_json({value})
+
+-- name: finished
+, finished as (
+{finish}
+  returning {waits} as waits
+)
+
+-- name: ids_if_routed
+-- The ids of the jobs to finish, or none if any message is unrouted. The table's statistics count even changes that are rolled
+-- back, and throttle.py would attribute those to native workers. So rows change only after the insert has succeeded.
+array(select i.native_id from inserted i where not exists ({adopt/polling/transfer/unrouted}))
 
 -- name: finished_result
 -- The `result` of `move` if the statement finishes the jobs. A job that still waits would be sent again and again.

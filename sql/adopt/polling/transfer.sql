@@ -52,12 +52,19 @@ with locked_jobs as materialized (
     from locked_jobs
 )
 select n.id, n.queue, n.kind,
-       case when n.size <= %(message_bytes)s and (n.ordinal = 1 or n.bytes <= %(bytes)s) then n.body end as body,
+       case when {adopt/polling/transfer/fits} then n.body end as body,
        n.key, case when n.run_at > clock_timestamp() and not n.reserved then n.run_at::text end as run_at,
        n.attempts, n.max_attempts, n.priority, n.headers,
        n.reserved and n.run_at > now() as reserved, n.size {metadata_names}
   from numbered n
  order by n.ordinal
+
+-- name: fits
+n.size <= %(message_bytes)s and (n.ordinal = 1 or n.bytes <= %(bytes)s)
+
+-- name: table_metadata
+-- The `metadata_names` of `take` for a custom table.
+, n.stays_by, case when n.size is null or {adopt/polling/transfer/fits} then {message_id} end, n.written_at
 
 -- name: has_jobs
 -- Wraps the library's `sample`. Its `take` could hold a read lock on the table while it waits for a stronger one.
@@ -94,7 +101,7 @@ with saved as materialized (
   insert into relay.moves (adoption, ids, native_ids)
   select %(adoption)s, array_agg(i.id), array_agg(i.native_id) from inserted i where %(ledger)s having count(*) > 0
 )
-{result}
+{adopt/polling/transfer/unrouted}
 
 -- name: attempt_limit
 -- The job m keeps its attempt count. If its own limit is missing or used up, it gets the sink's max_attempts as additional attempts.
@@ -114,23 +121,6 @@ select r.sink from relay.routes r
  where r.sink = any (%(sinks)s::text[]) and exists (select from unnest(%(kinds)s::text[]) k (kind) where k.kind like r.kind_like)
  order by r.sink
  limit 1
-
--- name: and_finish
--- A `result` clause for `insert` that also finishes the jobs. Returns the number of changed rows, and how many of them still
--- wait.
-{finished}
-select count(*), count(*) filter (where f.waits) from finished f
-
--- name: finished
-, finished as (
-{finish}
-  returning {waits} as waits
-)
-
--- name: ids_if_routed
--- The ids of the jobs to finish, or none if any message is unrouted. The table's statistics count even changes that are rolled
--- back, and throttle.py would attribute those to native workers. So rows change only after the insert has succeeded.
-array(select i.native_id from inserted i where not exists ({adopt/polling/transfer/unrouted}))
 
 -- name: check_now
 -- At the commit, a deferred constraint would fail the whole batch, and nothing would show which job it refuses.

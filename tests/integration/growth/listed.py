@@ -118,7 +118,6 @@ NOT_RUN = {
         *("adopt/comparison/samples/converted", "adopt/comparison/samples/pending", "history/replay/examples"),
     ),
     "adopt/bridge/former_sink": "It is one scan of the audit log, when a table gets a new bridge.",
-    "adopt/id_styles/was_forgotten": "It is one scan of the audit log, when a table gets a new bridge.",
     "adopt/planning/capture/switch": "The plan only prints it.",
     "dashboard/dashboard/may_read_headers": "It asks only for privileges.",
 }

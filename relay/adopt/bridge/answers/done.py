@@ -5,15 +5,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in
-from relay.adopt.bridge.answers.time_zone import zone_of_written_times
-from relay.adopt.bridge.checks.clock import as_local_times, in_zone
-from relay.adopt.bridge.checks.condition import differs
 from relay.adopt.bridge.checks.fixed_times import has_logged_time
-from relay.adopt.bridge.checks.trial import Probe, Session, Trial, as_sql, check_sql
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.bridge.poller_sql import assignments, constant, update_clauses
 from relay.adopt.libraries.custom_table.checks import TIMES
-from relay.adopt.libraries.custom_table.fragments import LOCAL, ZONED
 from relay.adopt.libraries.custom_table.options import NOW, NULL
 from relay.adopt.libraries.sql_text import conjuncts
 from relay.adopt.planning.drafts.draft import TEXTS, sql
@@ -34,11 +29,8 @@ def answer_done(draft: BridgeDraft, source: str) -> None:
         return
     pairs = assignments(parts.get("set", ""), _EXAMPLES)
     draft.answer("done", {name: _new_value(draft, name, value) for name, value in pairs})
-    draft.update = source
     if not draft.is_as_in_file("done"):
         _ask_about_logged_times(draft, pairs)
-    if not draft.is_as_in_file("done", "time_zone"):
-        _write_local_times(draft, zone_of_written_times(draft) or "UTC")
 
 
 def _ask_about_logged_times(draft: BridgeDraft, pairs: Sequence[tuple[str, str]]) -> None:
@@ -48,32 +40,6 @@ def _ask_about_logged_times(draft: BridgeDraft, pairs: Sequence[tuple[str, str]]
             f"Should every sent row get the same fixed time in {', '.join(names)}? For the current time, write now()"
         )
         draft.doubts["done"] = Doubt(question, stops_script=False)
-
-
-def _write_local_times(draft: BridgeDraft, zone: str) -> None:
-    """Compute the new values of columns without a zone in `zone`, as the relay does for a plain `now()`."""
-    columns = draft.definition.columns
-    zoned_columns = [name for name, column in columns.items() if column.type == ZONED]
-    for name, value in draft.changes.items():
-        if isinstance(value, dict) and columns[name].type == LOCAL and zone.upper() != "UTC":
-            source = value["sql"]
-            candidates = [as_local_times(source, zone, zoned_columns)]
-            # Across a change to summer time, only this form keeps the meaning of an interval of hours.
-            if draft.trial.has_type(source, ZONED):
-                candidates.append(in_zone(f"({source})", zone))
-            value["sql"] = next((time for time in candidates if _is_same_time(draft.trial, source, zone, time)), source)
-
-
-def _is_same_time(trial: Trial, source: str, zone: str, local_time: str) -> bool:
-    """Return whether `local_time` is the value of `source` in `zone`. It is not for `timezone('utc', now())`."""
-    if not trial.has_type(local_time, LOCAL):
-        return False
-    # The application's functions must not run with this role's rights, so the type alone decides.
-    if trial.names_application_object(source):
-        return True
-    pollers_test = check_sql("is_morning", value=as_sql(source)).as_string()
-    relays_test = check_sql("is_morning", value=as_sql(local_time)).as_string()
-    return not differs(trial, Probe(pollers_test, Session(zone)), relays_test)
 
 
 def _new_value(draft: BridgeDraft, name: str, source: str) -> Any:

@@ -8,10 +8,10 @@ from psycopg.sql import Literal
 from relay.adopt.bridge import kafka_parts
 from relay.adopt.bridge.answers.expressions import checked_type, column_in, source_of
 from relay.adopt.bridge.answers.rows import answer_condition, propose_order
-from relay.adopt.bridge.checks.trial import as_sql, check_sql
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.bridge.poller_sql import assignments, constant
 from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES, TYPES
+from relay.adopt.libraries.custom_table.trials.trial import as_sql, check_sql
 from relay.adopt.libraries.sql_text import quoted, strings_in
 from relay.adopt.planning.drafts.draft import JSONS, TEXTS, TIME_LIKE_TYPES, sql
 from relay.adopt.planning.drafts.drafting import sends_bytes

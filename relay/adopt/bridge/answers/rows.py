@@ -8,9 +8,7 @@ from typing import Any
 from psycopg.sql import Literal
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in, source_of
-from relay.adopt.bridge.answers.time_zone import ask_about_files_zone, follows_file, keep_meaning
-from relay.adopt.bridge.checks.condition import differs, looks_ahead, zone_dependent_comparisons
-from relay.adopt.bridge.checks.trial import Probe, Session, as_sql, check_sql, without_locks
+from relay.adopt.bridge.checks.condition import differs, looks_ahead
 from relay.adopt.bridge.draft import BridgeDraft, Doubt, PollerCondition
 from relay.adopt.bridge.poller_sql import query_clauses
 from relay.adopt.libraries.custom_table.catalog import Column
@@ -18,6 +16,7 @@ from relay.adopt.libraries.custom_table.checks import TIMES
 from relay.adopt.libraries.custom_table.fragments import LOCAL
 from relay.adopt.libraries.custom_table.options import NOW
 from relay.adopt.libraries.custom_table.readable import state_condition
+from relay.adopt.libraries.custom_table.trials.trial import Probe, Session, as_sql, check_sql, without_locks
 from relay.adopt.libraries.sql_text import (
     code_tokens,
     comparisons_in,
@@ -72,14 +71,7 @@ def answer_condition(draft: BridgeDraft, condition: str) -> None:
         raise UsageError("expected a condition after WHERE and on both sides of AND")
     condition = conjunction(terms)
     checked_type(draft, condition, allowed_types=("boolean",))
-    has_due_time = _distribute(draft, terms)
-    comparisons = zone_dependent_comparisons(draft.trial, condition)
-    draft.doubts.pop("time_zone", None)
-    ask_about_files_zone(draft, comparisons)
-    if comparisons and follows_file(draft):
-        draft.condition = None
-    else:
-        draft.condition = PollerCondition(condition, keep_meaning(draft, comparisons), has_due_time)
+    draft.condition = PollerCondition(condition, has_due_time=_distribute(draft, terms))
     _ask_about_dropped_delay(draft, condition)
 
 

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from relay.adopt.bridge import kafka_parts
-from relay.adopt.bridge.answers.done import answer_done
 from relay.adopt.bridge.answers.rows import answer_condition
 from relay.adopt.bridge.draft import FILTER_SETTINGS, SINK_PREFIX, BridgeDraft
 from relay.adopt.bridge.logged_sql import check_depth
@@ -15,7 +14,7 @@ from relay.errors import UsageError
 
 
 def answer_settings(draft: BridgeDraft, answers: Mapping[str, Any]) -> None:
-    """Give settings the user's values. Stated SQL is read again in a new time zone."""
+    """Give settings the user's values. A stated condition is read again in a new time zone."""
     changed_settings = {setting for setting, value in answers.items() if value != draft.value_of(setting)}
     # A tombstone is spread over the body and the headers, and depends on the key.
     affects_tombstones = not changed_settings.isdisjoint(("key", "body", "headers"))
@@ -23,21 +22,14 @@ def answer_settings(draft: BridgeDraft, answers: Mapping[str, Any]) -> None:
     for setting, value in answers.items():
         draft.answer(setting, value)
         draft.given_settings.add(setting)
-        if setting == "time_zone":
-            _answer_again(draft)
+        if setting == "time_zone" and draft.condition:
+            answer_condition(draft, draft.condition.sql)
         elif setting in FILTER_SETTINGS:
             draft.condition = None
         if setting == "run_at":
             draft.doubts.pop("at", None)
     if had_tombstones and "body" not in answers:
         kafka_parts.add_tombstones(draft, draft.sink)
-
-
-def _answer_again(draft: BridgeDraft) -> None:
-    if draft.condition:
-        answer_condition(draft, draft.condition.sql)
-    if draft.update:
-        answer_done(draft, draft.update)
 
 
 def parse_setting(option: str) -> tuple[str, Any]:

@@ -4,9 +4,9 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from relay.adopt.bridge.checks.generated_rows import RowGenerator, times_in
-from relay.adopt.bridge.checks.trial import TIME_TYPES, Probe, Trial
 from relay.adopt.libraries.custom_table.options import TableOptions
+from relay.adopt.libraries.custom_table.trials.generated_rows import RowGenerator, times_in
+from relay.adopt.libraries.custom_table.trials.trial import TIME_TYPES, Probe, Trial
 from relay.adopt.libraries.sql_text import comparisons_in, names_in, strings_in, terms_of
 
 LONG_AGO: Final = datetime(2002, 1, 1, tzinfo=UTC)

@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from relay.adopt.bridge.checks.trial import NUMBER_TYPES, Trial
 from relay.adopt.libraries.custom_table.options import Expression, Source, TableOptions, columns_of
+from relay.adopt.libraries.custom_table.trials.trial import NUMBER_TYPES, Trial
 from relay.adopt.libraries.custom_table.vocabulary import plain
 from relay.adopt.libraries.sql_text import names_in, substitute
 from relay.adopt.libraries.table import Table

@@ -8,12 +8,12 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import SQL, Composable, Identifier
 
-from relay.adopt.bridge.checks.clock import with_clock
-from relay.adopt.bridge.checks.generated_rows import RowGenerator
-from relay.adopt.bridge.checks.trial import Outcome, Probe, Trial, as_sql, check_sql
 from relay.adopt.libraries.custom_table.checks import REFUSALS
 from relay.adopt.libraries.custom_table.fragments import AND, TRUE, literal
 from relay.adopt.libraries.custom_table.options import NOW, NULL, Expression
+from relay.adopt.libraries.custom_table.trials.clock import with_clock
+from relay.adopt.libraries.custom_table.trials.generated_rows import RowGenerator
+from relay.adopt.libraries.custom_table.trials.trial import Outcome, Probe, Trial, as_sql, check_sql
 from relay.adopt.libraries.sql_text import conjunction, names_in, on_one_line
 from relay.adopt.libraries.table import Table
 from relay.errors import ActionRequired

@@ -24,6 +24,13 @@ class Column(NamedTuple):
     """The values of its type, if that is an enum."""
     sequence: Literal["ordered", "cached", "blocks", "unordered"] | None = None
     """How the sequence that fills the column hands out its numbers; None if no sequence fills it."""
+    is_readable: bool = True
+    """Whether the connected role may select the column."""
+
+    @property
+    def is_numbered(self) -> bool:
+        """True if the database gives each row a new value, from a sequence or as a UUID."""
+        return self.sequence is not None or bool(re.search(r"uuid\w*\(", self.default or ""))
 
     @property
     def default_number(self) -> int | None:
@@ -65,6 +72,8 @@ class Definition:
     rules: list[str]
     has_custom_casts: bool
     """True if converting a column to text or JSON can run code of its type's owner."""
+    has_system_columns: bool
+    """True if the connected role can select a row's `xmin`, `cmin` and `ctid`."""
     columns: dict[str, Column]
     indexes: list[Index]
     """The primary key comes first."""
@@ -98,7 +107,7 @@ def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> De
     ).fetchone()
     if table_row is None:
         return None
-    oid, is_table, has_row_security, referenced_by, rules, has_custom_casts = table_row
+    oid = table_row[0]
 
     def rows(name: str) -> list[Any]:
         return conn.execute(statement(f"adopt/libraries/custom_table/catalog/{name}"), {"oid": oid}).fetchall()
@@ -107,6 +116,8 @@ def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> De
     indexes = [Index(*row) for row in rows("indexes")]
     checks = [Check(*row) for row in rows("checks")]
     triggers = [source for (source,) in rows("notifying_triggers")]
+    _, is_table, has_row_security, referenced_by, rules, has_custom_casts, has_system_columns = table_row
     return Definition(
-        is_table, has_row_security, referenced_by, rules, has_custom_casts, columns, indexes, checks, triggers
-    )
+        is_table, has_row_security, referenced_by, rules, has_custom_casts, has_system_columns, columns, indexes,
+        checks, triggers,
+    )  # fmt: skip

@@ -51,8 +51,15 @@ def wrong_types(options: TableOptions, table: str, types: Mapping[Source, str]) 
                 f"{actual_type}{_remedy(key, source, actual_type)}"
             )
         if actual_type == LOCAL and allowed_types == TIMES and options.time_zone is None:
-            problems.append(f"expected the key time_zone, as {name} has none, got nothing")
+            problems.append(missing_zone(f"{name} has none"))
     return list(dict.fromkeys(problems))
+
+
+def missing_zone(reason: str) -> str:
+    return (
+        f"expected the key time_zone, as {reason}, got nothing: add the zone in which your workers connect, as in "
+        'time_zone = "UTC"'
+    )
 
 
 def _remedy(key: str, source: Source, actual_type: str) -> str:
@@ -91,11 +98,11 @@ class Checks:
                 except psycopg.errors.InsufficientPrivilege:
                     raise
                 except REFUSALS as error:
-                    problems.append(_refusal_text(key, error))
+                    problems.append(refusal_text(key, error))
         return types, problems
 
     def wrong_constants(self) -> Iterator[str]:
-        """Yield a text for each state, new value and time zone that does not fit the table."""
+        """Yield a text for each state and new value that does not fit the table."""
         options = self.sql.options
         names = self.sql.names()
         probes = [(key, _sql("valid", jobs=self._jobs, value=names[key])) for key in ("waiting", "running", "failed")]
@@ -105,15 +112,13 @@ class Checks:
                 new_value = literal(str(value)) if isinstance(value, int) else self.sql.new_value(column)
                 test = _sql("assignable", column=raw(column), value=new_value)
                 probes.append(("done", _sql("valid", jobs=self._jobs, value=test)))
-        if options.time_zone:
-            probes.insert(0, ("time_zone", _sql("zone")))
         for key, query in probes:
             try:
                 self._execute(query)
             except psycopg.errors.InsufficientPrivilege:
                 raise
             except REFUSALS as error:
-                yield _refusal_text(key, error)
+                yield refusal_text(key, error)
                 return
 
     def hazards(self, definition: Definition) -> Iterator[str]:
@@ -130,7 +135,7 @@ class Checks:
                     toml_array = str(keys[0]).replace("'", '"')
                     hint = f", such as id = {toml_array}"
                 yield f"id: expected columns that tell all rows of {table} apart{hint}, got the id {duplicate[0]} twice"
-        if options.own_message_id:
+        if options.message_id:
             duplicate = self._run("shared_message_id", **names).fetchone()
             if duplicate:
                 yield (
@@ -235,7 +240,7 @@ def _constraint_sql(sql: str) -> Composable:
     return raw(Expression(sql=sql))
 
 
-def _refusal_text(key: str, error: psycopg.Error) -> str:
+def refusal_text(key: str, error: psycopg.Error) -> str:
     return f"{key}: expected what fits the table, got: {error.diag.message_primary or error}{schema_hint(error)}"
 
 

@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import psycopg
@@ -31,10 +30,7 @@ class FailingRow(NamedTuple):
 
 def try_all(jobs: Composable, unguarded_sql: Fragments) -> Composed:
     """Return a statement that fails if a value cannot be computed for any unfinished job of the table `jobs`."""
-    # Hashing a whole backlog would be slow, and fails only for a row of about 1 GB. A poll that fails finds that row.
-    options = unguarded_sql.options
-    without_hash = replace(unguarded_sql, options=options.with_message_id(options.own_message_id))
-    values = COMMA.join(value for _, value in _computed_values(without_hash))
+    values = COMMA.join(value for _, value in _computed_values(unguarded_sql))
     return _sql(
         "try_all",
         jobs=jobs,
@@ -59,7 +55,7 @@ def search(
         waiting=unguarded_sql.waiting(),
         unfinished=unguarded_sql.unfinished(),
         row_name=unguarded_sql.row_name(),
-        job_key=unguarded_sql.values()["key"],
+        job_key=_sql("sendable", value=unguarded_sql.values()["key"]),
         tries=SQL("").join(
             _sql("try_one", key=Literal(key), value=value) for key, value in _computed_values(unguarded_sql)
         ),
@@ -86,10 +82,15 @@ def _computed_values(unguarded_sql: Fragments) -> list[tuple[str, Composable]]:
         for key, source in options.sources()
         if isinstance(source, Expression) and key not in ("done", "notify", "where", "waiting", "empty")
     ]
-    return [
-        *expressions,
-        *((key, value) for key, value in unguarded_sql.values().items() if key not in ("body", "headers")),
-    ]
+    values = unguarded_sql.values()
+    # A body or headers can fail only in an expression, or in their conversion for the relay.
+    checked_values = [(key, value) for key, value in values.items() if key not in ("body", "headers")]
+    if not unguarded_sql.is_utf8:
+        texts = ["id", "kind", "key", "queue", "headers", "message_id"]
+        if unguarded_sql.types.get(options.body) != "bytea":
+            texts.append("body")
+        checked_values += [(key, _sql("sendable", value=values[key])) for key in texts]
+    return [*expressions, *checked_values]
 
 
 def _reason(key: str, sqlstate: str) -> str:

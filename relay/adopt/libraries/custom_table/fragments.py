@@ -32,6 +32,8 @@ ID_TYPES: Final[Mapping[str, LiteralString]] = {
     "character": "bpchar",
 }
 """The supported id types, with their spelling in a cast. These constants keep catalog text out of the SQL."""
+ZONE_FREE_TYPES: Final = frozenset({*ID_TYPES, "json", "jsonb", "boolean"} - {ZONED})
+"""The common types whose text is the same in every time zone."""
 COMMA: Final = SQL(", ")
 AND: Final = SQL(" and ")
 TRUE: Final = SQL("true")
@@ -50,15 +52,15 @@ class Fragments:
     Unless this is None, each expression gets a *guard*, so that it is evaluated only for unfinished jobs that are not
     listed here. PostgreSQL cannot use an index for a guarded expression.
     """
+    is_utf8: bool = True
+    """False if the database can hold text that it refuses to send as UTF-8."""
+    sets_zone: bool = True
+    """False for SQL that runs in the application's session, whose time zone it must not change."""
 
     def names(self) -> dict[str, Composable]:
         """Return the SQL for the placeholders of `sql/adopt/libraries/table.sql`."""
         options = self.options
         due = self._time_condition("past", options.run_at) if options.run_at else TRUE
-        sort_keys = [
-            part("falling" if is_descending else "plain", self._sort_expression(source))
-            for source, is_descending in options.sorting.items()
-        ]
         id_values = [(_part_name(position), self._value(source)) for position, source in enumerate(options.id_parts)]
         return {
             **self.values(),
@@ -67,10 +69,10 @@ class Fragments:
             "due": due,
             "running": self.running(),
             "failed": self.among(options.failed),
-            "order": COMMA.join(sort_keys),
+            "order": COMMA.join(self.sort_keys()),
             "changes": COMMA.join(self._changes()),
             "among_ids": self.among_ids(part("ids")),
-            "not_staying": self._id_condition("not_among", part("staying")),
+            "not_staying": self._not_staying(),
             "id_parts": COMMA.join(part("id_part", value, nth=name) for name, value in id_values),
             "same_id": AND.join(part("same_id_part", value, nth=name) for name, value in id_values),
             "notify": self._notify(),
@@ -80,7 +82,7 @@ class Fragments:
         """Return the SQL for each field of a job, by the name of its setting."""
         options = self.options
         kind = self._text(options.kind) if options.kind else literal(options.kind_is)
-        body = self._value(options.body) if self.types.get(options.body) == "bytea" else self._text(options.body)
+        body = self.body_as("bytea") if self.types.get(options.body) == "bytea" else self._text(options.body)
         return {
             "id": self._id(),
             "kind": kind,
@@ -96,9 +98,30 @@ class Fragments:
             "priority": self._integer(options.priority),
         }
 
-    def typed_body(self) -> Composable:
-        """Return the SQL for a job's body in its own type. That of `values` is text or bytes."""
-        return self._value(self.options.body)
+    def sort_keys(self) -> list[Composable]:
+        return [
+            part("falling" if is_descending else "plain", self._sort_expression(source))
+            for source, is_descending in self.options.sorting.items()
+        ]
+
+    def body_as(self, type_name: LiteralString) -> Composable:
+        """Return the SQL for a job's body that has this type."""
+        return self._rendered(self.options.body, raw(self.options.body), type_name)
+
+    def in_utc(self, value: Composable, type_name: LiteralString = "text") -> Composable:
+        """Return SQL that computes `value` in UTC, so that ids, keys and payloads are the same in every zone."""
+        zone = self.options.time_zone
+        if zone in (None, "UTC") or not self.sets_zone:
+            return value
+        return part("in_utc", value, type=SQL(type_name), zone=literal(zone))
+
+    def enter_zone(self) -> Composable:
+        """Return the first line of a trigger function, whose own setting of UTC undoes it when it returns."""
+        zone = self.options.time_zone
+        return SQL("") if zone in (None, "UTC") else part("enter_zone", zone=literal(zone)) + SQL("\n")
+
+    def _may_render_time(self, source: Source) -> bool:
+        return isinstance(source, Expression) or self.types.get(source) not in ZONE_FREE_TYPES
 
     def waiting(self) -> Composable:
         """Return the condition that a row is a job that waits, whether or not it is due."""
@@ -150,30 +173,41 @@ class Fragments:
 
     def row_name(self) -> Composable:
         """Return SQL for a text that identifies a row. It reads only columns, so it works even if `id` fails."""
-        text = _as_one_text([raw(source) for source in self.id_columns()])
+        text = self._id_columns_text()
         # The name is logged, and an id expression may read the payload column, so its columns are hashed.
-        return part("digest", text) if isinstance(self.options.id, Expression) else text
+        if isinstance(self.options.id, Expression):
+            return part("digest", text)
+        return text if self.is_utf8 else part("escaped", text)
 
     def among_ids(self, ids: Composable) -> Composable:
         """Return the condition that a job's id is in `ids`, which is SQL for an array of texts."""
-        return self._id_condition("among", ids)
+        parts = self.options.id_parts
+        if len(parts) == 1:
+            return part("among_ids", self._value(parts[0]), ids=ids, type=SQL(self.id_type(parts[0])))
+        elements = COMMA.join(map(self.id_element, parts))
+        return part("among_keys", COMMA.join(map(raw, parts)), ids=ids, elements=elements)
 
     def id_type(self, source: Source) -> LiteralString:
         return ID_TYPES.get(self.types.get(source, "bigint"), "bigint")
 
-    def _id_condition(self, name: LiteralString, ids: Composable) -> Composable:
+    def _not_staying(self) -> Composable:
         parts = self.options.id_parts
         if len(parts) == 1:
-            return part(f"{name}_ids", self._value(parts[0]), ids=ids, type=SQL(self.id_type(parts[0])))
-        elements = COMMA.join(map(self.id_element, parts))
-        return part(f"{name}_keys", COMMA.join(map(raw, parts)), ids=ids, elements=elements)
+            return part("not_among_ids", self._value(parts[0]), ids=part("staying"), type=SQL(self.id_type(parts[0])))
+        return part("not_among_ids", self._id(), ids=part("staying"), type=SQL("text"))
 
     def id_element(self, column: Source) -> Composable:
         """Return the value of a column in `given.key`, which is a composite id as a JSON array."""
         return part("id_element", nth=Value(self.options.id_parts.index(column)), type=SQL(self.id_type(column)))
 
     def _id(self) -> Composable:
-        return _as_one_text([self._value(source) for source in self.options.id_parts])
+        return self._text(self.options.id) if isinstance(self.options.id, Expression) else self._id_columns_text()
+
+    def _id_columns_text(self) -> Composable:
+        columns = self.id_columns()
+        values = COMMA.join(map(raw, columns))
+        text = part("text" if len(columns) == 1 else "key_text", values)
+        return self.in_utc(text) if any(map(self._may_render_time, columns)) else text
 
     def _waiting_parts(self) -> Iterator[tuple[Composable, Source]]:
         """Yield the conditions that a waiting job meets, without guards, each with its column or expression."""
@@ -194,9 +228,12 @@ class Fragments:
         return sql if self.failing is None else part("only_if", sql, condition=self._is_evaluable())
 
     def _value(self, source: Source) -> Composable:
+        return self._guarded_value(source, raw(source))
+
+    def _guarded_value(self, source: Source, value: Composable) -> Composable:
         if self.failing is None or isinstance(source, str):
-            return raw(source)
-        return self._guarded(part("only_if", raw(source), condition=self.unfinished()))
+            return value
+        return self._guarded(part("only_if", value, condition=self.unfinished()))
 
     def _sort_expression(self, source: Source) -> Composable:
         # In `order by`, a name alone would mean the output column of that name.
@@ -204,8 +241,12 @@ class Fragments:
         column = name_of(tokens[0]) if len(tokens) == 1 else None
         return self._value(column or source)
 
+    def _rendered(self, source: Source, value: Composable, type_name: LiteralString) -> Composable:
+        """Return `value`, which is computed from `source` alone, as a part of a message."""
+        return self._guarded_value(source, self.in_utc(value, type_name) if self._may_render_time(source) else value)
+
     def _text(self, source: Source | None) -> Composable:
-        return SQL("null::text") if source is None else part("text", self._value(source))
+        return SQL("null::text") if source is None else self._rendered(source, part("text", raw(source)), "text")
 
     def _integer(self, source: Source | None) -> Composable:
         return SQL("null::integer") if source is None else part("integer", self._value(source))
@@ -264,10 +305,6 @@ def literal(value: Scalar | None) -> Value:
 
 def literal_array(texts: Sequence[str]) -> Value:
     return Value([text.replace("%", "%%") for text in texts])
-
-
-def _as_one_text(values: Sequence[Composable]) -> Composable:
-    return part("text", values[0]) if len(values) == 1 else part("key_text", COMMA.join(values))
 
 
 def _part_name(position: int) -> Composable:

@@ -1,63 +1,80 @@
-"""The values of `message_id` with which a bridge moves its rows in SQL. See docs/reference/table.md#message-ids.
+"""The message id that PostgreSQL derives for a row without one of its own. See docs/reference/table.md#message-ids.
 
-They are ordinary SQL expressions, so that earlier releases accept them and derive the same ids. Never change their
-text, because configuration files contain it.
+A consumer drops a message whose id it has seen. So a new event must get a new id, and a row that is sent again keeps
+its id only if it cannot be a new event.
 """
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple, Self
+from psycopg.sql import SQL, Composable, Composed, Identifier
 
-from relay.adopt.libraries.sql_text import is_one_expression, split_at
-
-MARK: Final = "/* move in SQL */"
-"""The end of a `message_id` that selects the SQL path. Earlier releases would refuse a new key."""
-
-TABLE_TYPE: Final = "pg_typeof(case when false then t.* end)"
-"""The table's qualified name, even in a partition. `pg_typeof(t.*)` would read every large value of the row."""
-_SERVER_START: Final = "pg_postmaster_start_time()"
-_HASH_START: Final = f"overlay(md5((current_database(), {TABLE_TYPE}, "
-_HASH_END: Final = ")::text) placing '30008' from 13)"
-"""Sets the version and the variant of a UUID, which some consumers validate."""
+from relay.adopt.libraries.custom_table import vocabulary as words
+from relay.adopt.libraries.custom_table.catalog import Column, Definition
+from relay.adopt.libraries.custom_table.checks import JSON_TYPES, TIMES
+from relay.adopt.libraries.custom_table.fragments import COMMA, Fragments, literal, raw
+from relay.adopt.libraries.custom_table.options import TableOptions, columns_of
+from relay.basics.statements import statement
 
 
-class RowHash(NamedTuple):
-    """A message id from the names of the database and the table, and from these values, which are given as SQL."""
-
-    times: Sequence[str]
-    """The timestamp columns. They tell a row from an equal one that a failover has lost."""
-    contents: Sequence[str]
-    """The job's id, kind and body."""
-
-    @classmethod
-    def parse(cls, sql: str) -> Self | None:
-        """Return the row hash whose `sql` is exactly this text; None if there is none."""
-        if not sql.startswith(_HASH_START):
-            return None
-        values = sql.removeprefix(_HASH_START).removesuffix(_HASH_END)
-        first_time, *others = (value for _, value in split_at(values, ","))
-        if not all(map(is_one_expression, [first_time, *others])):
-            return None
-        arguments = first_time.removeprefix("coalesce(").removesuffix(")")
-        times = [time for _, time in split_at(arguments, ",")[:-1]]
-        row_hash = cls(times, others[len(times[1:]) :])
-        return row_hash if row_hash.sql == sql else None
-
-    @property
-    def sql(self) -> str:
-        # In a row without any timestamp, the server's start time takes their place.
-        first_time = f"coalesce({', '.join(self.times)}, {_SERVER_START})" if self.times else _SERVER_START
-        return _HASH_START + ", ".join([first_time, *self.times[1:], *self.contents]) + _HASH_END
+def message_id(sql: Fragments, job: str, body: Composable) -> Composed:
+    """Return the SQL of the id of the alias `job`, which has the columns of the statement `metadata`."""
+    if sql.types.get(sql.options.body) != "bytea":
+        body = _sql("text_bytes", text=body)
+    return _sql("message_id", job=Identifier(job), body=body)
 
 
-def has_mark(sql: str) -> bool:
-    return sql.rstrip().endswith(MARK)
+def row_facts(table: tuple[str, str], definition: Definition, sql: Fragments, *, has_versions: bool) -> Composable:
+    """Return the SQL of a text with everything outside the message that tells the row `t` from another event.
+
+    Args:
+        has_versions: `t` has readable system columns.
+    """
+    options = sql.options
+    own_id = definition.columns.get(options.message_id) if isinstance(options.message_id, str) else None
+    if own_id and own_id.not_null and own_id.type == "uuid":
+        return SQL("null::text")
+    columns = [column for column in definition.columns.values() if _tells_events_apart(column, options)]
+    may_repeat = _may_repeat_rows(definition, sql)
+    version: Composable = SQL("null")
+    if may_repeat:
+        version = _sql("row_version" if has_versions else "time_of_move")
+    # Only a row that stays in its table can be marked as unsent again.
+    stand_in = _sql("server_start" if options.changes and not may_repeat else "time_of_move")
+    times = [raw(column.name) for column in columns if column.type in TIMES]
+    facts = _sql(
+        "row_facts",
+        schema=literal(table[0]),
+        table=literal(table[1]),
+        version=version,
+        times=COMMA.join([SQL("null"), *times]),
+        stand_in=stand_in,
+        columns=COMMA.join([SQL("null"), *(raw(column.name) for column in columns)]),
+    )
+    return sql.in_utc(facts)
 
 
-def without_mark(sql: str) -> str:
-    return sql.rstrip().removesuffix(MARK).strip()
+def _tells_events_apart(column: Column, options: TableOptions) -> bool:
+    # The body is hashed as it is sent. Other documents can be large, and are no versions.
+    is_content = column.name == options.body or column.type in (*JSON_TYPES, "bytea")
+    if column.name in options.id_parts:
+        return True
+    return column.is_readable and not is_content and not _records_sending(column, options)
 
 
-def with_mark(sql: str) -> str:
-    # The line break ends a comment in the expression.
-    separator = "\n" if "--" in sql else " "
-    return f"{sql}{separator}{MARK}"
+def _records_sending(column: Column, options: TableOptions) -> bool:
+    """Return whether a column is known to say only how sending went. An unknown name may stand for `updated_at`."""
+    if column.name in (options.state, options.attempts):
+        return True
+    sources = (options.run_at, options.locked_until, *options.conditions)
+    if column.name not in options.changes or any(column.name in columns_of(source) for source in sources):
+        return False
+    name = words.plain(column.name)
+    return bool(words.meaning_of_mark(name) or name in words.ATTEMPTS or words.ERROR.search(name))
+
+
+def _may_repeat_rows(definition: Definition, sql: Fragments) -> bool:
+    """Return whether the application chooses a unique key, so that an insert or an upsert can repeat an earlier row."""
+    keys = [sql.id_columns(), *definition.unique_keys()]
+    return not all(any(definition.columns[name].is_numbered for name in key) for key in keys)
+
+
+def _sql(name: str, **parts: Composable) -> Composed:
+    return SQL(statement(f"adopt/libraries/custom_table/message_ids/{name}").rstrip()).format(**parts)

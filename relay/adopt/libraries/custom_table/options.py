@@ -2,14 +2,23 @@
 
 import re
 from collections.abc import Iterator
-from typing import Annotated, Any, Final, Literal, Self, TypeGuard
+from typing import Annotated, Any, Final, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    ConfigDict,
+    Field,
+    ValidationError,
+    ValidatorFunctionWrapHandler,
+    WrapValidator,
+)
 
-from relay.adopt.libraries.custom_table.message_ids import RowHash, has_mark, without_mark
-from relay.adopt.libraries.sql_text import code_tokens, is_one_expression, name_of, names_in, parenthesized, quoted
+from relay.adopt.libraries.sql_text import is_one_expression, names_in
 from relay.adopt.library import LibraryOptions
+from relay.config.zones import zone_name
 from sinks.base import BadOption
+from sinks.quantities import Seconds
 
 NOW: Final = "now()"
 NULL: Final = "null()"
@@ -42,6 +51,15 @@ def _expecting(description: str) -> WrapValidator:
     return WrapValidator(validate)
 
 
+def _check_zone(name: str) -> str:
+    # PostgreSQL reads these names as a fixed offset in one place, and with summer time in another.
+    if name.upper() in ("CET", "EET", "MET", "WET"):
+        raise ValueError('the name of a region, such as "Europe/Berlin"')
+    if name != "UTC":
+        zone_name(name)
+    return name
+
+
 Column = Annotated[str, Field(min_length=1, max_length=63)]
 Scalar = bool | int | str
 Source = Annotated[Column | Expression, _expecting("a column")]
@@ -67,8 +85,8 @@ class TableOptions(LibraryOptions):
     message_id: Source | None = None
     """The column with the message's id, by which consumers recognize duplicates. No two jobs may have the same value.
 
-    A UUID is used as it is, and any other value is hashed into one. By default, the id is derived from the whole job.
-    SQL that ends in `/* move in SQL */` makes a bridge faster: see docs/reference/table.md#message-ids.
+    A UUID is used as it is, and any other value is hashed into one. By default, the id is derived from the row: see
+    docs/reference/table.md#message-ids.
     """
     queue: Source | None = None
     """The column with a job's queue."""
@@ -102,15 +120,20 @@ class TableOptions(LibraryOptions):
     """Columns that must all be null for a job to move, such as `finished_at` and `locked_by`."""
     locked_until: Source | None = None
     """The column with the time until which a worker holds a job. The job moves only if it is null or in the past."""
-    time_zone: Annotated[str, Field(min_length=1)] | None = None
-    """The time zone of the columns of type `timestamp without time zone`."""
+    time_zone: Annotated[str, AfterValidator(_check_zone)] | None = None
+    """The time zone of your workers' connection, such as `"Europe/Oslo"`, in which the adoption's SQL runs.
+
+    It is required if a setting uses a `timestamp without time zone`, or if the condition depends on the zone.
+    """
     order: tuple[Source, ...] = ()
     """The columns that give the order in which jobs move, with "-" before a descending one.
 
     The default is `run_at`, and then `id`. With a `key`, a sequence column takes the place of `id`. If the table has
     none, the creation time comes before `id`.
     """
-    done: Literal["delete"] | dict[Column, Annotated[Scalar | Expression, _expecting("a value")]] = "delete"
+    done: Literal["delete"] | dict[Column, Annotated[Scalar | Expression, _expecting("a value")]] = Field(
+        description='done = "delete", or the new values of a sent row, as in done = { sent_at = "now()" }'
+    )
     """What happens to the row of a moved job.
 
     It is deleted, or it gets the values of a table such as `{ state = "done", finished_at = "now()" }`. The value
@@ -131,21 +154,16 @@ class TableOptions(LibraryOptions):
     """
     left_behind: tuple[Column, ...] = ()
     """Columns whose values need not move with a job. Any other column that no setting uses causes a warning."""
+    takeover_wait: Seconds = 15.0
+    """How long rows must have been due, without anybody else finishing one, before a new bridge moves its first row.
+
+    0 skips the wait, which is safe only if the table has no other reader.
+    """
 
     @property
     def changes(self) -> dict[str, Scalar | Expression]:
         """The new values of a moved job's row, by column. It is empty if the row is deleted."""
         return {} if isinstance(self.done, str) else self.done
-
-    @property
-    def own_message_id(self) -> Source | None:
-        """The column or expression with each job's own message id; None if the id is derived from the job."""
-        return own_id_of(self.message_id)
-
-    @property
-    def moves_in_sql(self) -> bool:
-        """True if `message_id` selects the SQL path."""
-        return is_marked(self.message_id)
 
     @property
     def id_parts(self) -> tuple[Source, ...]:
@@ -168,22 +186,16 @@ class TableOptions(LibraryOptions):
     def expressions(self) -> list[Expression]:
         return [source for _, source in self.sources() if isinstance(source, Expression)]
 
-    def with_message_id(self, message_id: Source | None) -> Self:
-        return self.model_copy(update={"message_id": message_id})
-
     def sources(self) -> Iterator[tuple[str, Source]]:
         """Yield a (setting, source) pair for each column and expression in the settings."""
         if self.order:
             yield from (("order", source) for source in self.sorting)
         for key in (
             *("kind", "queue", "key", "state", "priority", "attempts", "max_attempts", "run_at", "locked_until"),
-            *("created_at", "body", "headers"),
+            *("created_at", "body", "headers", "message_id"),
         ):
             if (source := getattr(self, key)) is not None:
                 yield key, source
-        if source := self.own_message_id:
-            yield "message_id", source
-        yield from (("message_id", source) for source in self._hashed_sources())
         yield from (("id", source) for source in self.id_parts)
         yield from (("empty", source) for source in self.empty)
         yield from (("waiting" if source is self.waiting else "where", source) for source in self.conditions)
@@ -195,17 +207,6 @@ class TableOptions(LibraryOptions):
             yield "done", column
             if isinstance(value, Expression):
                 yield "done", value
-
-    def _hashed_sources(self) -> list[Source]:
-        """Return the values of a row hash. Those that repeat another setting are left out, so that errors name that."""
-        row_hash = row_hash_in(self.message_id)
-        if row_hash is None:
-            return []
-        settings = (*self.id_parts, self.kind, self.body)
-        repeated = {parenthesized(source.sql) for source in settings if isinstance(source, Expression)}
-        if self.kind_is is not None:
-            repeated.add(quoted(self.kind_is))
-        return [_source_of(sql) for sql in (*row_hash.times, *row_hash.contents) if sql not in repeated]
 
     def check(self) -> None:
         """Raise `BadOption` if the settings conflict with each other."""
@@ -228,31 +229,6 @@ class TableOptions(LibraryOptions):
             raise BadOption(
                 "done", "a new value for state, or for a column of empty or where; the job would still wait"
             )
-
-
-def is_marked(message_id: Source | None) -> TypeGuard[Expression]:
-    """Return whether a value of `message_id` selects the SQL path."""
-    return isinstance(message_id, Expression) and has_mark(message_id.sql)
-
-
-def row_hash_in(message_id: Source | None) -> RowHash | None:
-    """Return the row hash that a value of `message_id` consists of, without its mark; None for any other value."""
-    return RowHash.parse(without_mark(message_id.sql)) if isinstance(message_id, Expression) else None
-
-
-def own_id_of(message_id: Source | None) -> Source | None:
-    """Return a value of `message_id` without its mark; None if it is a row hash."""
-    if row_hash_in(message_id):
-        return None
-    if not is_marked(message_id):
-        return message_id
-    return _source_of(without_mark(message_id.sql))
-
-
-def _source_of(sql: str) -> Source:
-    tokens = code_tokens(sql)
-    column = name_of(tokens[0]) if len(tokens) == 1 else None
-    return column or Expression(sql=sql)
 
 
 def columns_of(source: Source | None) -> set[str]:

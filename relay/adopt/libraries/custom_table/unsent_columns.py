@@ -45,8 +45,8 @@ def unsent_columns(table: Table, sink: SinkKeys) -> list[str]:
     if format_name not in ("sidekiq", "celery", "sqs", "sns") or _has_placeholder(sink, "key"):
         sent_columns |= columns_of(options.key)
     # Only a UUID arrives unchanged: other ids are hashed, and Sidekiq's job id has room for only 24 hex digits.
-    if types.get(str(options.own_message_id)) == "uuid" and format_name != "sidekiq":
-        sent_columns |= columns_of(options.own_message_id)
+    if types.get(str(options.message_id)) == "uuid" and format_name != "sidekiq":
+        sent_columns |= columns_of(options.message_id)
     return [name for name in types if name not in sent_columns]
 
 

@@ -9,6 +9,7 @@ from relay.adopt.libraries.custom_table.options import Source, TableOptions, col
 from relay.adopt.libraries.custom_table.vocabulary import CREATED_AT, RETRY_TIME, plain
 
 _NUMBERS: Final = ("bigint", "integer", "smallint", "numeric", "double precision")
+_RANDOM_TYPES: Final = ("uuid", "text", "character varying", "character", "bytea")
 _TIME_BASED_UUID: Final = re.compile(r"uuid\w*v7\(\)")
 _SEQUENCE_WARNINGS: Final = {
     "ordered": "{} can be null, and rows without a number sort last (fill it in, and make it NOT NULL)",
@@ -59,6 +60,21 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
         f"a key's rows move by {', '.join(map(_text, order))}, which can differ from the order of writing: "
         f"{'; '.join(reasons)}. {remedy}: see relay docs reference/table.md#the-order-of-polled-rows",
     )
+
+
+def tie_position(definition: Definition, options: TableOptions) -> int | None:
+    """Return the number of sort keys after which the order of writing must break ties; None if no two rows tie.
+
+    An id that is no number may be random, so it comes later, unless it is the first sort key.
+    """
+    sort_keys = list(options.sorting)
+    for position, source in enumerate(sort_keys):
+        if not definition.is_unique([key for key in sort_keys[: position + 1] if isinstance(key, str)]):
+            continue
+        is_random = isinstance(source, str) and definition.columns[source].type in _RANDOM_TYPES
+        is_tie_breaker = any(key != options.key for key in sort_keys[:position])
+        return position if is_random and is_tie_breaker else None
+    return len(sort_keys)
 
 
 def unordered_key_warning(options: TableOptions, sink: str) -> str | None:
@@ -125,7 +141,7 @@ def _misorder_reason(definition: Definition, options: TableOptions, first_sort_k
     if first_sort_key == options.run_at:
         return f"{name} is the time at which a row is due"
     if first_sort_key == _creation_time(definition, options):
-        return f"{name} can tie, and usually comes from the start of the transaction or from an application's clock"
+        return f"{name} usually comes from the start of the transaction or from an application's clock"
     return f"nothing ensures that {name} grows with each insert"
 
 

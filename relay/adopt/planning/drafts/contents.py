@@ -26,8 +26,6 @@ def draft_id(draft: Draft) -> None:
     )
     if len(key) == 1:
         draft.unused_columns.pop(key[0], None)
-    if not draft.infers_message_id:
-        return
     uuids = [
         column
         for column in definition.columns.values()

@@ -35,8 +35,6 @@ class Draft:
     """The text between two questions about one setting."""
     infers_mark = True
     """False if the user states which rows wait, so that no column is needed that marks the finished ones."""
-    infers_message_id = True
-    """False if the table must keep its derived ids, even if a column has since become unique."""
     inferred_mark: str | None = None
     """The column that only its values show to mark the finished rows."""
 

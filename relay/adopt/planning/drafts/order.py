@@ -51,7 +51,7 @@ def _write_order(draft: Draft) -> list[Any]:
     for name in ("run_at", "created_at"):
         column = draft.column_of(name)
         settings[name] = column.name if column else draft.keys.get(name)
-    options = TableOptions.model_validate(settings)
+    options = TableOptions.model_validate(settings | {"done": "delete"})
     # An outbox's due time usually only delays retries, so a sequence column alone gives the better order.
     counters = find_counters(draft.definition, options)
     if draft.is_outbox and counters:

@@ -30,7 +30,7 @@ def draft_time_zone(draft: Draft) -> None:
         reference = created
     for column in due_columns:
         if column.type == LOCAL and not (_defaults_to_utc(column) or _has_same_zone(draft, column, reference)):
-            draft.ask(
+            draft.hint(
                 "time_zone",
                 f"Does your application write {column.name} in the time zone {keys['time_zone']}? If not, rows move "
                 "hours early or late.",

@@ -14,7 +14,8 @@ select c.oid, c.relkind in ('r', 'p') as is_table, c.relrowsecurity,
                  join pg_proc p on p.oid = k.castfunc
                  join pg_language l on l.oid = p.prolang
                 where a.attrelid = c.oid and l.lanname not in ('internal', 'c')
-                  and p.pronamespace <> 'pg_catalog'::regnamespace) as has_custom_casts
+                  and p.pronamespace <> 'pg_catalog'::regnamespace) as has_custom_casts,
+       c.relkind in ('r', 'p') and has_table_privilege(c.oid, 'select') as has_system_columns
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where n.nspname = %(schema)s and c.relname = %(table)s
 
@@ -53,7 +54,8 @@ select a.attname::text, quote_ident(a.attname), format_type(a.atttypid, null), a
                    and pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(]''([^'']|'''')*''::regclass[)]$') q (oid)
          -- A foreign key gets its value from the application, even if it was declared as serial.
          where not exists (select from pg_constraint f where f.conrelid = a.attrelid and f.contype = 'f' and a.attnum = any (f.conkey))
-         limit 1) as sequence
+         limit 1) as sequence,
+       has_column_privilege(a.attrelid, a.attnum, 'select') as is_readable
   from pg_attribute a
   left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
  where a.attrelid = %(oid)s and a.attnum > 0 and not a.attisdropped

@@ -11,9 +11,6 @@ select format_type(%(oid)s, null)
 -- name: valid
 select from (select (null::{jobs}).* offset 0) t where {value} limit 0
 
--- name: zone
-select now() at time zone %(time_zone)s is null
-
 -- name: assignable
 -- `coalesce` converts a constant to the column's type as an insert would, but needs no privilege on the table.
 coalesce({column}, {value}) is null

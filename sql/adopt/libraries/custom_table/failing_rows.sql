@@ -7,6 +7,10 @@ select count(*) from {jobs} t where {candidates} and case when {unfinished} then
 -- name: has_id
 1 / ({value} is not null)::integer
 
+-- name: sendable
+-- Fails for a text that PostgreSQL would refuse to send to the relay.
+convert_from(convert_to({value}, 'UTF8'), 'UTF8')
+
 -- name: try_one
 v_key := {key};
 perform {value} from (select v_row.*) t;

@@ -25,8 +25,14 @@ hashtextextended({value}, 0)::text
 -- name: empty
 {value} is null
 
+-- name: enter_zone
+  perform pg_catalog.set_config('TimeZone', {zone}, true);
+
 -- name: equals
 {column} operator(pg_catalog.=) {value}
+
+-- name: escaped
+encode(convert_to({value}, 'SQL_ASCII'), 'escape')
 
 -- name: falling
 {value} desc
@@ -46,6 +52,11 @@ hashtextextended({value}, 0)::text
 -- name: ids
 %(ids)s::text[]
 
+-- name: in_utc
+-- The elements of an array are evaluated from left to right. The first and the last only set the zone, and are null.
+((array[nullif(pg_catalog.left(pg_catalog.set_config('TimeZone', 'UTC', true), 0), '')::{type}, {value},
+        nullif(pg_catalog.left(pg_catalog.set_config('TimeZone', {zone}, true), 0), '')::{type}])[2])
+
 -- name: integer
 {value}::integer
 
@@ -57,9 +68,6 @@ pg_catalog.json_build_array({value})::text
 
 -- name: not_among_ids
 {value} <> all ({ids}::{type}[])
-
--- name: not_among_keys
-json_build_array({value})::text <> all ({ids})
 
 -- name: notify
 pg_catalog.pg_notify({channel}, {value})
@@ -99,6 +107,13 @@ now() at time zone %(time_zone)s
 
 -- name: unfinished
 (({waiting}) or ({running}) or ({failed}))
+
+-- name: write_position
+-- The number of a row's statement in its transaction, and the row's place among those of that statement.
+t.cmin::text::bigint, t.ctid
+
+-- name: write_transaction
+age(t.xmin) desc
 
 -- name: works
 ({candidates} and {value} <> all ({failing}::text[]))

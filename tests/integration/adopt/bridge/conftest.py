@@ -38,7 +38,14 @@ run_at = "run_at"
 empty = ["finished_at"]
 done = {{ finished_at = "now()" }}
 native_workers = "none"
+takeover_wait = 0
 """
+SKIP_TAKEOVERS = """
+create schema harness;
+create function harness.take() returns trigger language plpgsql as 'begin new.is_taken := true; return new; end';
+create trigger take before insert on relay.source_tables for each row execute function harness.take()
+"""
+"""Unlike `takeover_wait`, this leaves the files that `relay init` writes as a user would get them."""
 INSTALLED = (["relay_wake"], [True])
 
 
@@ -111,9 +118,11 @@ def new_team(database_url, tmp_path):
 
 @pytest.fixture
 def team(relay_database_url, tmp_path):
-    """One that has the schema already, which saves its migration."""
+    """One that has the schema already, which saves its migration. Its bridges wait for no old reader."""
     with ExitStack() as stack:
-        yield Team(relay_database_url, tmp_path, stack)
+        team = Team(relay_database_url, tmp_path, stack)
+        team.sql(SKIP_TAKEOVERS)
+        yield team
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from relay.adopt.polling import sql_transfer
 from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.harness.sql_path import ROW_ID, Paths
+from tests.harness.sql_path import Paths, keep_on_python_path
 from tests.servers.postgres import DEFAULT_VERSION, OLDEST_VERSION
 
 TABLE = """
@@ -17,7 +17,7 @@ create table events (id bigserial primary key, kind text default 'paid', key tex
 """
 ADOPTION = {
     "library": "table", "table": "events", "sink": "main", "native_workers": "none", "kind": "kind", "key": "key",
-    "headers": "headers", "message_id": ROW_ID, "empty": ["sent_at"], "done": {"sent_at": "now()"}, "ahead": 100_000,
+    "headers": "headers", "empty": ["sent_at"], "done": {"sent_at": "now()"}, "ahead": 100_000, "takeover_wait": 0,
 }  # fmt: skip
 ADD = "insert into events select from generate_series(1, %s)"
 
@@ -29,7 +29,7 @@ def start(outbox):
     """Return a function that starts a mover with other settings than `ADOPTION`. None removes one."""
     with ExitStack() as stack:
 
-        def start(url=None, routes=None, pooled=False, **settings):
+        def start(url=None, routes=None, pooled=False, path="sql", **settings):
             adoption = {key: value for key, value in (ADOPTION | settings).items() if value is not None}
             outbox.configure(adopt={"events": adoption}, routes=routes, order="key", max_attempts=7)
             loaded = load(None, outbox.environment)
@@ -38,6 +38,8 @@ def start(outbox):
             mover = SteppedMover(
                 loaded.adopt["events"], database, wait=bool, sink=loaded.sinks["main"], count_rows=paths
             )
+            if path == "python":
+                keep_on_python_path(mover)
             mover.paths, mover.database = paths, database
             return mover
 

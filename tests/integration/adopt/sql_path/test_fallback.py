@@ -8,17 +8,15 @@ import psycopg
 import pytest
 from structlog.testing import capture_logs
 
-from relay.adopt.libraries.custom_table.message_ids import with_mark
 from relay.adopt.polling import sql_transfer
 from relay.adopt.polling.backpressure import SinkHealth
 from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.harness.sql_path import ROW_ID, restricted_role
+from tests.harness.sql_path import OLD_HASH, restricted_role
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import ADD, ADOPTION, TABLE, oldest_and_newest
 from tests.servers.base import wait_until
-from tests.servers.postgres import new_database
 
 MOVED_IDS = "select (headers ->> 'native_id')::int from relay.outbox order by id"
 REFUSE_ROW_3 = """
@@ -26,6 +24,7 @@ create function refuse() returns trigger language plpgsql as $$ begin raise 'no'
 create trigger refuse before update on events for each row when (new.id = 3) execute function refuse()
 """
 SECRET = "a-secret-value"
+TOMBSTONE = """'{"kafka.tombstone": true}'::text"""
 
 
 @pytest.fixture(autouse=True)
@@ -78,13 +77,13 @@ def test_an_unrouted_row_of_a_table_with_a_trigger_stays(outbox, start):
     assert (moved_ids(outbox), outbox.sql("select id from events where sent_at is null")) == ([1], [(2,)])
 
 
-@pytest.mark.parametrize("column", ["payload", "event_id"])
-def test_the_statement_inserts_nothing_if_one_row_of_its_batch_has_a_null(outbox, start, column):
+@pytest.mark.parametrize("change", ["payload = null", "event_id = 'no UUID'"])
+def test_the_statement_inserts_nothing_if_one_row_of_its_batch_is_unusual(outbox, start, change):
     """PostgreSQL would log the row that it refuses, with its payload. An insert uses up ids even if it is undone."""
-    outbox.sql("alter table events add event_id uuid default gen_random_uuid()")
+    outbox.sql("alter table events add event_id text default gen_random_uuid()")
     outbox.sql(ADD, 3)
-    outbox.sql(f"update events set {column} = null where id = 2")
-    mover = start(message_id={"sql": with_mark("event_id")})
+    outbox.sql(f"update events set {change} where id = 2")
+    mover = start(message_id="event_id")
     drain(mover)
     assert (mover.paths, outbox.sql("select id from relay.outbox order by id")) == ({"python": 3}, [(1,), (2,), (3,)])
 
@@ -157,7 +156,7 @@ def test_nothing_is_copied_if_a_row_cannot_be_finished(outbox, start, obstacle):
 @pytest.mark.parametrize(("batches", "warnings"), [(9, 0), (25, 1)])
 def test_a_lasting_fallback_is_logged_once(outbox, start, batches, warnings):
     outbox.sql(ADD, batches)
-    mover = start(message_id={"sql": with_mark("'order ' || id")}, batch_messages=1)
+    mover = start(message_id={"sql": "'order ' || id"}, batch_messages=1)
     with capture_logs() as lines:
         drain(mover)
     assert (mover.paths, [line["code"] for line in lines].count("sql_path_unused")) == ({"python": batches}, warnings)
@@ -177,34 +176,45 @@ def test_a_row_that_would_still_wait_is_not_sent(outbox, start):
     ],
     ids=["body", "headers"],
 )
-def test_a_column_that_becomes_text_is_never_cast(outbox, start, monkeypatch, change):
+def test_a_text_that_is_not_json_never_makes_the_statement_fail(outbox, start, monkeypatch, change):
     """PostgreSQL would log the text that it cannot parse."""
-    warnings = []
-    monkeypatch.setattr(sql_transfer.log, "warning", lambda _, **fields: warnings.append(fields["code"]))
+    monkeypatch.setattr(sql_transfer.SqlTransfer, "_refusal", lambda _, reason: pytest.fail(reason))
     mover = start()
     outbox.sql(ADD, 3)
     drain(mover)
     outbox.sql(ADD, 2)
     outbox.sql(change)
     drain(mover)
-    assert (mover.paths, warnings.count("sql_path_unused")) == ({"sql": 3, "python": 2}, 1)
+    assert (mover.paths, outbox.count("headers ? 'relay.refused'")) == ({"sql": 3, "python": 2}, 2)
 
 
 @pytest.mark.parametrize(
-    "settings",
+    ("settings", "path"),
     [
-        {"message_id": None},
-        {"message_id": {"sql": "md5(id::text)::uuid"}},
-        {"native_workers": "stop"},
-        {"stay_if": ["key"]},
+        ({}, "sql"),
+        ({"message_id": {"sql": OLD_HASH}}, "sql"),
+        ({"message_id": {"sql": "null::uuid"}}, "sql"),
+        ({"stay_if": ["key"]}, "sql"),
+        ({"body": {"sql": "payload::text"}}, "sql"),
+        ({"body": {"sql": "'\\xff'::bytea"}, "otherwise": "raw"}, "sql"),
+        ({"body": {"sql": "''::text"}, "headers": {"sql": TOMBSTONE}, "otherwise": "raw"}, "sql"),
+        ({"message_id": "id"}, "python"),
+        ({"native_workers": "stop"}, "python"),
     ],
-    ids=["derived id", "unmarked UUID", "no bridge", "stay_if"],
 )
-def test_other_adoptions_keep_the_python_path(outbox, start, settings):
+def test_every_bridge_that_can_takes_the_sql_path(outbox, start, settings, path):
     outbox.sql(ADD, 3)
     mover = start(**settings)
     drain(mover)
-    assert mover.paths == {"python": 3}
+    assert mover.paths == {path: 3}
+
+
+def test_a_row_that_must_stay_leaves_the_path_to_the_others(outbox, start, no_pauses):
+    outbox.sql(ADD, 30)
+    outbox.sql("update events set headers = '{\"a\": 1}' where id = 2")
+    mover = start(stay_if=["headers"], batch_messages=10)
+    run_until(mover, 29)
+    assert (2 in moved_ids(outbox), mover.paths["python"] < 10) == (False, True)
 
 
 def test_an_unfinished_cutover_gets_its_record_of_moves(outbox, start):
@@ -227,15 +237,6 @@ def test_no_row_is_routed_to_a_sink_that_another_relay_sends_elsewhere(outbox):
         assert (mover.is_blocked, outbox.count()) == (True, 0)
         health["main"] = SinkHealth.WORKING
         run_until(mover, 3)
-
-
-def test_only_a_database_in_utf8_allows_the_path(postgres, outbox):
-    outbox.sql("create database ascii_events encoding 'SQL_ASCII' locale 'C' template template0")
-    try:
-        with new_database(postgres, "ascii_events") as url, psycopg.connect(url) as conn:
-            assert sql_transfer.sql_path_obstacle(conn, "json", None, ())
-    finally:
-        outbox.sql("drop database ascii_events")
 
 
 @pytest.mark.parametrize(("sizes", "batches"), [([900] * 5, [2, 2, 1]), ([5000, 10, 5000], [1, 1, 1])])
@@ -271,9 +272,9 @@ def test_a_metric_shows_the_path_of_each_row(outbox):
         wait_until(lambda: len(outbox.broker.deliveries()) == 21)
 
 
-@pytest.mark.parametrize("message_id", [None, ROW_ID], ids=["python", "sql"])
-def test_the_state_of_a_poll_is_planned_once(start, message_id):
-    mover = start(message_id=message_id)
+@pytest.mark.parametrize("path", ["python", "sql"])
+def test_the_state_of_a_poll_is_planned_once(start, path):
+    mover = start(path=path)
     for _ in range(20):
         mover.round()
     plans = "select custom_plans, generic_plans >= 20 from pg_prepared_statements where statement ~ 'as has_turn,\\s'"

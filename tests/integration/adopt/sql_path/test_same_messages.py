@@ -7,8 +7,6 @@ from uuid import UUID
 
 import pytest
 
-from relay.adopt.libraries.custom_table.message_ids import with_mark
-from tests.harness.sql_path import ROW_HASH, ROW_ID
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import TABLE, oldest_and_newest
 from tests.servers.base import autocommit
@@ -19,7 +17,8 @@ ROWS = 80
 UNUSUAL = 0.04
 """The chance that a column gets one of its unusual values."""
 COLUMNS = """
-id bigint not null, tenant text not null default 'a', kind text, key text, queue text, payload {payload},
+id bigserial, written timestamptz not null default '2020-01-01', tenant text not null default 'a',
+ kind text, key text, queue text, payload {payload},
 headers {headers}, own_id text, attempts integer, max_attempts integer, priority integer, run_at timestamptz,
 local_time timestamp, created_at timestamptz, status text not null default 'new', primary key ({key})
 """
@@ -73,13 +72,21 @@ VALUES = {
     "created_at": (PAST + FUTURE, ["infinity"]),
 }
 """The ordinary and the unusual values of each column."""
+ONLY_TEXT = {
+    "payload": ["", " ", "plain é", "{broken", "NaN", "\ufeff1", "01", '"a\tb"', "[" * 600],
+    "headers": ["", "{broken", "{}{}"],
+}
+"""Further values of a column of text or bytes, which are not JSON."""
 ONLY_JSON = {"payload": ['"\\u0000"', '"\\ud800"'], "headers": ['{"a": "\\u0000"}', '{"a": "\\ud800"}']}
 """Further unusual values, which jsonb cannot store."""
 CHOICES = [
     [{"kind": "kind"}, {"kind_is": "100% 'x'"}, {"kind": {"sql": "kind || '%'"}}],
     [{}, {"key": "key"}, {"key": {"sql": "id % 3"}}],
     [{}, {"queue": "queue"}],
-    [{}, {"body": {"sql": "json_build_array(id, payload) -- %s"}}, {"otherwise": "raw"}],
+    [{}, {}, {"body": {"sql": "json_build_array(id, payload, written) -- %s"}}],
+    [{}, {"otherwise": "raw"}],
+    [{}, {}, {"message_id": "own_id"}],
+    [{}, {"time_zone": "America/New_York"}],
     [{}, {"headers": "headers"}, {"headers": "headers"}, {"headers": {"sql": "json_build_object('h', headers)"}}],
     [{}, {"attempts": "attempts"}],
     [{}, {"max_attempts": "max_attempts"}],
@@ -116,8 +123,13 @@ def own_id(chance):
 def random_row(chance, number, types):
     row = {"id": number, "own_id": own_id(chance)}
     for column, (ordinary, unusual) in VALUES.items():
-        extra = ONLY_JSON[column] if types.get(column) == "json" else []
+        column_type = types.get(column, "jsonb")
+        extra = [] if column_type == "jsonb" else ONLY_JSON[column]
         row[column] = chance.choice(unusual + extra if chance.random() < UNUSUAL else ordinary)
+        if column_type in ("text", "bytea") and chance.random() < 2 * UNUSUAL:
+            row[column] = chance.choice(ONLY_TEXT[column])
+    if types["payload"] == "bytea" and row["payload"] is not None:
+        row["payload"] = b"\xff\x00" if chance.random() < UNUSUAL else row["payload"].encode()
     return row
 
 
@@ -134,12 +146,14 @@ def outcome(outbox, start, conn, settings):
 @pytest.mark.parametrize("seed", [*range(16), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(16, 100))])
 def test_both_paths_write_the_same_messages(outbox, start, seed):
     chance = random.Random(seed)
-    types = {column: chance.choice(["json", "jsonb"]) for column in ("payload", "headers")}
+    types = {
+        "payload": ["json", "jsonb", "text", "bytea"][seed % 4],
+        "headers": chance.choice(["json", "jsonb", "text"]),
+    }
     id_columns = chance.choice([["id"], ["tenant", "id"]])
     settings = BASE | {"id": id_columns}
     for choices in CHOICES:
         settings |= chance.choice(choices)
-    message_id = chance.choice([ROW_HASH, "own_id"])
     rows = [random_row(chance, number, types) for number in range(ROWS)]
     columns = COLUMNS.format(**types, key=", ".join(id_columns))
     with autocommit(outbox.url) as conn:
@@ -147,8 +161,8 @@ def test_both_paths_write_the_same_messages(outbox, start, seed):
         conn.execute("create table original (like events including defaults)")
         insert = f"insert into original ({', '.join(rows[0])}) values ({', '.join(['%s'] * len(rows[0]))})"
         conn.cursor().executemany(insert, [list(row.values()) for row in rows])
-        *expected, python_paths = outcome(outbox, start, conn, settings | {"message_id": {"sql": message_id}})
-        *found, paths = outcome(outbox, start, conn, settings | {"message_id": {"sql": with_mark(message_id)}})
+        *expected, python_paths = outcome(outbox, start, conn, settings | {"path": "python"})
+        *found, paths = outcome(outbox, start, conn, settings)
     for found_rows, expected_rows in zip(found, expected, strict=True):
         for found_row, expected_row in zip_longest(found_rows, expected_rows):
             assert found_row == expected_row, json.dumps(settings)
@@ -170,8 +184,8 @@ def test_each_listed_value_takes_its_path_and_gives_the_same_message(outbox, sta
             for number, (column, value) in enumerate(values):
                 conn.execute("insert into original (id, kind, payload) values (%s, 'a', '1')", [number])
                 conn.execute(f"update original set {column} = %s where id = %s", [value, number])
-            *expected, _ = outcome(outbox, start, conn, settings | {"message_id": {"sql": ROW_HASH}})
-            *found, paths = outcome(outbox, start, conn, settings | {"message_id": ROW_ID})
+            *expected, _ = outcome(outbox, start, conn, settings | {"path": "python"})
+            *found, paths = outcome(outbox, start, conn, settings)
             assert (found, list(paths)) == (expected, [path])
 
 
@@ -190,25 +204,25 @@ def test_the_numbers_of_headers_arrive_unchanged(outbox, start, path, column_typ
     headers = "{" + ", ".join(f'"{name}": {text}' for name, text in numbers.items()) + "}"
     outbox.sql(f"{TABLE}; alter table events alter headers type {column_type}")
     outbox.sql("insert into events (headers) values (%s)", headers)
-    mover = start() if path == "sql" else start(message_id=None)
+    mover = start(path=path)
     drain(mover)
     stored = dict(outbox.sql("select h.key, h.value::text from relay.outbox, jsonb_each(headers) h"))
     assert ({name: stored[name] for name in numbers}, mover.paths) == (numbers, {path: 1})
 
 
-@pytest.mark.parametrize("message_id", [None, ROW_ID], ids=["python", "sql"])
+@pytest.mark.parametrize("path", ["python", "sql"])
 @pytest.mark.parametrize(("written", "stored"), [("1e2", "100.0"), ("-2.5E3", "-2500.0"), ("1e-20000", "0.0")])
-def test_a_header_with_an_exponent_stays_a_float(outbox, start, message_id, written, stored):
+def test_a_header_with_an_exponent_stays_a_float(outbox, start, path, written, stored):
     outbox.sql(TABLE)
     outbox.sql("insert into events (headers) values (%s)", f'{{"n": [{written}, 1.10]}}')
-    drain(start(message_id=message_id))
+    drain(start(path=path))
     assert outbox.sql("select headers ->> 'n' from relay.outbox") == [(f"[{stored}, 1.10]",)]
 
 
-@pytest.mark.parametrize("message_id", [None, ROW_ID], ids=["python", "sql"])
+@pytest.mark.parametrize("path", ["python", "sql"])
 @pytest.mark.parametrize("value", ["[2.50]", '{"price": 2.50}', '[{"prices": [2.50]}]'])
-def test_a_nested_fraction_keeps_its_digits_if_the_headers_have_no_other(outbox, start, message_id, value):
+def test_a_nested_fraction_keeps_its_digits_if_the_headers_have_no_other(outbox, start, path, value):
     outbox.sql(TABLE)
     outbox.sql("insert into events (headers) values (%s)", f'{{"nested": {value}}}')
-    drain(start(message_id=message_id))
+    drain(start(path=path))
     assert outbox.sql("select headers ->> 'nested' from relay.outbox") == [(value,)]

@@ -9,10 +9,10 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.sql import SQL, Composable, Composed, Identifier, Literal
 
-from relay.adopt.bridge.checks.clock import with_clock
 from relay.adopt.libraries.custom_table.catalog import Definition
 from relay.adopt.libraries.custom_table.checks import JSON_TYPES, expression_type
 from relay.adopt.libraries.custom_table.options import Expression
+from relay.adopt.libraries.custom_table.trials.clock import with_clock
 from relay.adopt.libraries.sql_text import Reference, is_one_expression, qualified_names, substitute
 from relay.basics.statements import statement
 from relay.database.failures import is_row_error
@@ -34,7 +34,8 @@ Outcome = bool | str
 class Session(NamedTuple):
     """The settings of a connection that affect what a condition means. The defaults are the relay's."""
 
-    time_zone: str = "UTC"
+    time_zone: str | None = None
+    """None stands for the zone of the trial."""
     interval_style: str | None = "postgres"
     """None stands for the database's default."""
     search_path: str = "pg_catalog,pg_temp"
@@ -55,12 +56,15 @@ class Row(NamedTuple):
 
 
 class Trial:
-    """Evaluates SQL for one table, in the connection's open transaction, which must be read-only."""
+    """Evaluates SQL for one table, in the connection's open transaction, which should be read-only."""
 
-    def __init__(self, conn: psycopg.Connection[Any], table: tuple[str, str], definition: Definition) -> None:
+    def __init__(
+        self, conn: psycopg.Connection[Any], table: tuple[str, str], definition: Definition, zone: str = "UTC"
+    ) -> None:
         self.conn = conn
         self.table = table
         self.definition = definition
+        self.zone = zone
 
     @cached_property
     def types(self) -> dict[str, str]:
@@ -110,17 +114,22 @@ class Trial:
                 raise
             return str(error.sqlstate)
 
-    def on_generated_rows(self, probes: Sequence[Probe], rows: Sequence[Row]) -> list[tuple[Outcome, ...]]:
-        """Return the outcomes of the probes for each row. The list is shorter than `rows` if the time runs out."""
+    def on_generated_rows(
+        self, probes: Sequence[Probe], rows: Sequence[Row], *, is_sampled: bool = True
+    ) -> list[tuple[Outcome, ...]]:
+        """Return the outcomes of the probes for each row. The list is shorter than `rows` if the time runs out.
+
+        Without `is_sampled`, the table counts as empty, and no privilege on it is needed.
+        """
         items = [{"clock": row.clock.isoformat(), "values": row.values} for row in rows]
-        return self._run(probes, items, "true", {name for row in rows for name in row.values})
+        return self._run(probes, items, "true" if is_sampled else None, {name for row in rows for name in row.values})
 
     def on_real_rows(self, probes: Sequence[Probe], among: str) -> list[tuple[Outcome, ...]]:
         """Return the outcomes of the probes for some of the rows that meet the condition `among`."""
         return self._run(probes, [{}] * SAMPLE_ROWS, among, ())
 
     def _run(
-        self, probes: Sequence[Probe], items: Sequence[Any], among: str, generated_columns: Collection[str]
+        self, probes: Sequence[Probe], items: Sequence[Any], among: str | None, generated_columns: Collection[str]
     ) -> list[tuple[Outcome, ...]]:
         columns = SQL(", ").join(self._column(name, name in generated_columns) for name in self.definition.columns)
         tests = [
@@ -128,14 +137,17 @@ class Trial:
                 "test",
                 test=as_sql(with_clock(without_locks(probe.sql), CLOCK)),
                 columns=columns,
-                **{name: Literal(value) for name, value in probe.session._asdict().items()},
+                time_zone=Literal(probe.session.time_zone or self.zone),
+                interval_style=Literal(probe.session.interval_style),
+                search_path=Literal(probe.session.search_path),
             )
             for probe in probes
         ]
+        jobs = Identifier(*self.table)
         body = check_sql(
             "trial",
-            jobs=Identifier(*self.table),
-            among=as_sql(without_locks(among)),
+            jobs=check_sql("no_rows", jobs=jobs) if among is None else jobs,
+            among=as_sql(without_locks(among or "true")),
             samples=Literal(SAMPLE_ROWS),
             rows=Literal(json.dumps(items, ensure_ascii=False)),
             tests=SQL("\n").join(tests),

@@ -9,9 +9,9 @@ from random import Random
 from typing import Final
 from zoneinfo import ZoneInfo
 
-from relay.adopt.bridge.checks.trial import NUMBER_TYPES, TEXT_TYPES, TIME_TYPES, Row, Trial
 from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.checks import JSON_TYPES
+from relay.adopt.libraries.custom_table.trials.trial import NUMBER_TYPES, TEXT_TYPES, TIME_TYPES, Row, Trial
 from relay.adopt.libraries.sql_text import names_in, strings_in
 
 ROWS: Final = 1000
