@@ -18,7 +18,6 @@ from benchmarks.deployed import cpu_seconds, deployed, release_name, server, sql
 from benchmarks.report import Report, arguments
 from benchmarks.stage import PAYLOAD_BYTES
 from tests.compat.releases import RELEASES, TREE, install
-from tests.harness.sql_path import row_id
 from tests.integration.adopt import procrastinate
 from tests.servers import kafka
 from tests.servers.base import autocommit, wait_until
@@ -39,7 +38,6 @@ ADOPTIONS = {
     "events": {
         "library": "table", "table": "events", "native_workers": "none", "kind": "topic", "key": "aggregate_id",
         "created_at": "created_at", "empty": ["published_at"], "done": {"published_at": "now()"},
-        "message_id": row_id(["created_at"], "id", "topic", "payload"),
     },
     "jobs": {
         "library": "table", "table": "jobs", "kind": "kind", "run_at": "run_at", "state": "status", "waiting": ["new"],

@@ -16,7 +16,7 @@ create trigger relay_wake after insert on events execute function relay.wake_ado
 DONE = {"sent_at": "now()", "in_sql": IS_SQL_PATH}
 ADOPTION = section(
     "events", library="table", table=TABLE, native_workers="none", kind="kind", key="key",
-    message_id=mixed_ids(every=500), empty=["sent_at"], done=DONE,
+    message_id=mixed_ids(every=500), empty=["sent_at"], done=DONE, takeover_wait=0,
 ).replace("[sinks.", "[adopt.")  # fmt: skip
 WAITING = "select from events where sent_at is null"
 

@@ -123,7 +123,7 @@ class Outbox:
             sinks: by name; default: one, called `main`.
             routes: default: everything goes to the first sink.
             database: keys of `[database]` besides `url`.
-            adopt: adoptions, by name.
+            adopt: adoptions, by name. A bridge waits for no old reader, unless it has `takeover_wait`.
             cutover: their cut-overs.
             applied: False: leave the database as it is.
             keys: further keys of every sink.
@@ -134,7 +134,7 @@ class Outbox:
             "RELAY_SINKS": json.dumps(whole),
             "RELAY_ROUTES": json.dumps(routes or [{"kind": "*", "sink": next(iter(whole))}]),
             "RELAY_DATABASE": json.dumps({"url": self.url, "timeout": "5s", **(database or {})}),
-            "RELAY_ADOPT": json.dumps(adopt or {}),
+            "RELAY_ADOPT": json.dumps({name: _without_wait(own) for name, own in (adopt or {}).items()}),
             "RELAY_CUTOVER": json.dumps(cutover or {}),
             "RELAY_LOG": json.dumps({"format": "json", "level": "info"}),
         }
@@ -257,3 +257,8 @@ def outbox(relay_database_url: str, tmp_path: Path) -> Outbox:
     folder = tmp_path / "broker"
     folder.mkdir()
     return Outbox(relay_database_url, tmp_path, ScriptedBroker(folder))
+
+
+def _without_wait(adoption: Mapping[str, Any]) -> Mapping[str, Any]:
+    is_bridge = (adoption.get("library"), adoption.get("native_workers")) == ("table", "none")
+    return {"takeover_wait": 0, **adoption} if is_bridge else adoption

@@ -18,6 +18,8 @@ def mixed_ids(every):
     return {"sql": f"case when mod(id, {every}) = 0 then 'row ' || id end"}
 
 
+PYTHON_IDS = mixed_ids(every=1)
+"""A `message_id` with which every batch takes the Python path."""
 OLD_HASH = (
     "overlay(md5((current_database(), pg_typeof(case when false then t.* end), "
     "coalesce(created_at, pg_postmaster_start_time()), id, kind, payload)::text) placing '30008' from 13) "

@@ -32,7 +32,7 @@ CORE = (
     "integration/adopt/sql_path/test_fallback.py::test_a_row_that_would_still_wait_is_not_sent",
     "integration/adopt/sql_path/test_fallback.py::test_an_unrouted_row_of_a_table_with_a_trigger_stays",
     "integration/adopt/sql_path/test_fallback.py::test_an_unfinished_cutover_gets_its_record_of_moves",
-    "integration/adopt/sql_path/test_row_hash.py::test_the_text_and_the_values_never_change",
+    "integration/adopt/sql_path/test_message_ids.py::test_the_formula_never_changes",
     *_files("integration/adopt/cutover", "head_start rollback"),
     *_files("contract/adopt", "solid_queue table"),
     "e2e/test_cli_cutover.py::test_jobs_move_by_share_and_come_back",

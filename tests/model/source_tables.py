@@ -9,7 +9,7 @@ import json
 import psycopg
 
 from tests.crash.brokers import section
-from tests.harness.sql_path import IS_SQL_PATH, mixed_ids
+from tests.harness.sql_path import IS_SQL_PATH, PYTHON_IDS, mixed_ids
 
 PART = "source tables"
 SHARE = 0.4
@@ -30,10 +30,11 @@ grant select, update (sent_at, in_sql) on public.model_in_sql to relay_worker;
 """
 _KEYS = {
     "library": "table", "native_workers": "none", "kind": "kind", "key": "key", "ahead": 200, "empty": ["sent_at"],
+    "takeover_wait": 0,
 }  # fmt: skip
 _SQL_PATH = {"message_id": mixed_ids(every=100), "done": {"sent_at": "now()", "in_sql": IS_SQL_PATH}}
 ADOPTION = (
-    section("adopted", **_KEYS, table="model_adopted", done={"sent_at": "now()"})
+    section("adopted", **_KEYS, table="model_adopted", message_id=PYTHON_IDS, done={"sent_at": "now()"})
     + section("in_sql", **_KEYS, table="model_in_sql", **_SQL_PATH)
 ).replace("[sinks.", "[adopt.")
 LEFT = "".join(

@@ -14,7 +14,7 @@ from tests.harness.libraries.pgboss import PgBossSide
 from tests.harness.libraries.procrastinate import ProcrastinateSide
 from tests.harness.libraries.river import RiverSide
 from tests.harness.libraries.solid_queue import SolidQueueSide
-from tests.harness.sql_path import Paths, row_id
+from tests.harness.sql_path import Paths
 from tests.integration.adopt.own_table.conftest import drain
 from tests.servers.base import autocommit
 from tests.servers.postgres import every_postgres
@@ -105,7 +105,7 @@ def test_a_custom_table(outbox, shape, statistics):
 @pytest.mark.parametrize("shape", [shape for shape in SHAPES if shape != "cut-over"])
 def test_the_sql_path(outbox, shape, statistics, has_idled):
     indexes, settings = SHAPES[shape]
-    adoption = custom_adoption(outbox, settings | {"message_id": row_id(["run_at"], "id", "payload")})
+    adoption = custom_adoption(outbox, settings)
     with autocommit(outbox.url) as conn:
         for sql in (TABLE + indexes, STATISTICS[statistics], "" if has_idled else BURST):
             conn.execute(sql)

@@ -6,7 +6,7 @@ from collections import defaultdict
 import pytest
 
 from tests.harness.outbox import LONG_LEASE
-from tests.harness.sql_path import IS_SQL_PATH, ROW_ID, restricted_role
+from tests.harness.sql_path import IS_SQL_PATH, PYTHON_IDS, restricted_role
 from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import OLDEST_VERSION
 
@@ -28,7 +28,7 @@ ADOPTION = {
     "library": "table", "table": "events", "sink": "main", "native_workers": "none", "kind": "kind", "key": "key",
     "created_at": "created_at", "empty": ["published_at"], "done": {"published_at": "now()"},
 }  # fmt: skip
-SQL_PATH = {"message_id": ROW_ID, "done": {"published_at": "now()", "in_sql": IS_SQL_PATH}}
+SQL_PATH = {"done": {"published_at": "now()", "in_sql": IS_SQL_PATH}}
 WRITE = """
 insert into events (kind, key, payload)
 select %(kind)s::text, %(kind)s::text || n %% %(keys)s, to_json(n) from generate_series(%(first)s::int, %(last)s) n
@@ -47,7 +47,7 @@ class Entry:
         outbox.sql(TABLES[way])
 
     def configure(self, sinks=None, routes=None, ahead=None, adoption=None, **keys):
-        path = SQL_PATH if self.way == "sql path" else {}
+        path = SQL_PATH if self.way == "sql path" else {"message_id": PYTHON_IDS}
         adoption = ADOPTION | path | {"ahead": ahead, "sink": None if routes else "main"} | (adoption or {})
         adopt = {"events": {key: value for key, value in adoption.items() if value}} if self.is_polled else None
         keys = {"order": "key", "batch_messages": 500, "lease": LONG_LEASE, "send_timeout": "15s", **keys}

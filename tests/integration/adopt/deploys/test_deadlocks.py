@@ -14,7 +14,6 @@ from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
-from tests.harness.sql_path import row_id
 from tests.harness.table_migration import WAITERS, migrate_during
 from tests.integration.adopt.deploys.application import KEPT, KEYS, TABLE
 from tests.integration.adopt.own_table.conftest import SINK, drain
@@ -26,11 +25,11 @@ library = "table"
 table = "jobs"
 sink = "main"
 native_workers = "none"
+takeover_wait = 0
 kind_is = "Note"
 empty = ["sent_at"]
 done = { sent_at = "now()" }
 """
-ROW_ID = row_id([], "id", "payload")
 COLUMNS = "id bigserial, tenant int not null default 1, payload json default '[]', sent_at timestamptz"
 PLAIN = f"create table jobs ({COLUMNS}, primary key (id))"
 PARTITIONED = f"""
@@ -81,7 +80,7 @@ def retried(work):
     ],
     ids=["plain", "trigger", "parent", "parent with a trigger", "partition", "partition with a trigger"],
 )
-@pytest.mark.parametrize("settings", ["", f'message_id = {{ sql = "{ROW_ID["sql"]}" }}'], ids=["python", "sql"])
+@pytest.mark.parametrize("settings", ['message_id = "id"', ""], ids=["python", "sql"])
 def test_a_poll_waits_for_a_migration(shop, monkeypatch, create, table, is_check_due, settings):
     monkeypatch.setattr("relay.adopt.polling.poller.TABLE_CHECK_INTERVAL_S", 0.0 if is_check_due else 3600.0)
     mover = bridge(shop, create, settings)

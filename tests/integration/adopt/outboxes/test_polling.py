@@ -23,7 +23,7 @@ from relay.config.load import load
 from relay.database.connection import Database
 from relay.maintenance.floors import Floors
 from tests.contract.entries.conftest import ADOPTION, Entry
-from tests.harness.sql_path import ROW_ID
+from tests.harness.sql_path import keep_on_python_path
 from tests.integration.adopt.own_table.conftest import SINK, drain
 from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import every_postgres
@@ -47,19 +47,21 @@ def configure(outbox, **keys):
     return load(None, outbox.environment)
 
 
-@pytest.fixture(params=[None, ROW_ID], ids=["python", "sql"])
+@pytest.fixture(params=["python", "sql"])
 def start(request, outbox):
     """Create the table, and return a function that starts a mover."""
     outbox.sql(TABLE)
     with ExitStack() as stack:
 
         def start(share=100, sink=None, ahead=100_000, **keys):
-            settings = configure(outbox, ahead=ahead, **{"message_id": request.param} | keys)
+            settings = configure(outbox, ahead=ahead, **keys)
             database, other = (stack.enter_context(closing(Database(outbox.url, brief=one))) for one in (True, False))
             floors, sink = Floors(other), settings.sinks["main"].model_copy(update=sink or {})
             mover = SteppedMover(
                 settings.adopt["events"], database, wait=bool, share=share, sink=sink, floors=lambda: floors.params
             )
+            if request.param == "python" and settings.adopt["events"].is_bridge:
+                keep_on_python_path(mover)
             mover.database, mover.floors = database, floors
             return mover
 

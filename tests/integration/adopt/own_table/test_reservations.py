@@ -7,7 +7,6 @@ import pytest
 
 from relay.adopt.cutover import faults
 from tests.harness.facts import Facts
-from tests.harness.sql_path import row_id
 from tests.integration.adopt.own_table.conftest import drain
 from tests.servers.base import wait_until
 
@@ -58,15 +57,15 @@ def test_the_transaction_sees_its_job_and_what_it_changes_counts(shop, done):
     assert shop.sql("select status from jobs where id = 2") == [("busy",)]
 
 
-def test_a_reserved_job_gets_the_row_hash_of_its_row_in_the_table(shop):
-    row_hash = row_id(["at"], "id", "kind", "payload")["sql"]
-    mover = begin(shop, f'{KEPT}message_id = {{ sql = "{row_hash}" }}')
+def test_a_reserved_job_gets_the_message_id_of_its_row_in_the_table(shop):
+    mover = begin(shop, KEPT)
     shop.sql("insert into jobs default values")
     assert shop.value(RESERVED) == 1
     drain(mover)
-    with psycopg.connect(shop.url, options="-c search_path=pg_catalog -c timezone=UTC") as conn:
-        ((expected,),) = conn.execute(f"select ({row_hash})::uuid from public.jobs t".encode())
-    assert shop.messages("message_id") == [expected]
+    shop.sql("update jobs set status = default")
+    drain(mover)
+    first_id, second_id = shop.messages("message_id")
+    assert first_id == second_id
 
 
 @both_ways

@@ -17,7 +17,7 @@ create table events (id bigserial primary key, kind text default 'paid', key tex
 """
 ADOPTION = {
     "library": "table", "table": "events", "sink": "main", "native_workers": "none", "kind": "kind", "key": "key",
-    "headers": "headers", "empty": ["sent_at"], "done": {"sent_at": "now()"}, "ahead": 100_000, "takeover_wait": 0,
+    "headers": "headers", "empty": ["sent_at"], "done": {"sent_at": "now()"}, "ahead": 100_000,
 }  # fmt: skip
 ADD = "insert into events select from generate_series(1, %s)"
 
