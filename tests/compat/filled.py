@@ -122,7 +122,13 @@ def _add_later_features(deployment, sinks, redis_url):
     if release.schema >= 25:
         sinks["paused"]["fair_by"] = "{header.tenant}"
     if release.schema >= 39:
-        sections["adopt"]["notes"] = {"library": "table", "table": "notes", "sink": "moved", "kind": "kind"}
+        sections["adopt"]["notes"] = {
+            "library": "table",
+            "done": "delete",
+            "table": "notes",
+            "sink": "moved",
+            "kind": "kind",
+        }
         sections["cutover"]["notes"] = {}
         deployment.sql("create table notes (id bigserial primary key, kind text not null, payload jsonb not null)")
     if release.schema >= 40:

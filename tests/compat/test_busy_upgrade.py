@@ -33,7 +33,14 @@ insert into jobs (payload) select '[]' from generate_series(1, 20000)
 SLOW_TRANSFERS = """
 create trigger slow_transfer after insert on relay.outbox for each statement execute function public.slow()
 """
-ADOPTION = {"library": "table", "table": "jobs", "sink": "bridged", "kind": "kind", "batch_messages": 20}
+ADOPTION = {
+    "library": "table",
+    "done": "delete",
+    "table": "jobs",
+    "sink": "bridged",
+    "kind": "kind",
+    "batch_messages": 20,
+}
 
 
 @pytest.fixture

@@ -25,7 +25,10 @@ from tests.harness.examples import commands
 TOML = re.compile(r"^ *```toml\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 SETTINGS_WITHOUT_EXAMPLE = {
     "keys of order without it": '[sinks.a]\ntype = "memory"\nshards = 8\nstrict = true\nafter_dead = "block"',
-    "adoption": '[adopt.a]\nlibrary = "table"\ntable = "t"\nkind = "kind"\nrun_at = "run_at"\nhead_start_by = "delay"',
+    "adoption": (
+        '[adopt.a]\nlibrary = "table"\ntable = "t"\nkind = "kind"\nrun_at = "run_at"\nhead_start_by = "delay"\n'
+        'done = "delete"'
+    ),
 }
 PROBED = ("command_line", "configurations", "packaging", "log_codes", "monitoring", "dashboard_routes", "doctor_codes")
 """The kinds of names that `probe.py` finds."""

@@ -185,6 +185,7 @@ def test_half_of_the_jobs_of_a_table_with_only_a_lease_move(relay_database_url, 
             stream = "{{kind}}"
             [adopt.jobs]
             library = "table"
+            done = "delete"
             table = "django_q_ormq"
             sink = "main"
             kind_is = "send_receipt"

@@ -107,7 +107,16 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
         outbox.configure(
             sinks | _consumers(stack, redis.url),
             routes=[{"kind": name, "sink": name} for name in sinks],
-            adopt={"stuck": {"library": "table", "table": "stuck", "sink": "fine", "kind_is": "a", "run_at": "at"}},
+            adopt={
+                "stuck": {
+                    "library": "table",
+                    "done": "delete",
+                    "table": "stuck",
+                    "sink": "fine",
+                    "kind_is": "a",
+                    "run_at": "at",
+                }
+            },
         )
         outbox.sql("create table stuck (id integer primary key, payload text, at timestamptz)")
         outbox.environment |= variables

@@ -99,6 +99,7 @@ def test_inventory_may_take_longer_than_a_statement_of_a_relay(relay: Command) -
     with psycopg.connect(relay.url, autocommit=True) as conn:
         conn.execute("create view slow as select 1 as id, '{}' as payload from pg_sleep(1.1)")
     relay.configure(
-        'database.timeout = "1s"\nadopt.work = { library = "table", table = "slow", kind_is = "a" }' + SINKS
+        'database.timeout = "1s"\nadopt.work = { library = "table", table = "slow", kind_is = "a", done = "delete" }'
+        + SINKS
     )
     assert relay.json("adopt", "inventory", "work")["counts"][0]["due"] == 1

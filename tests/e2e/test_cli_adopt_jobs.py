@@ -17,6 +17,7 @@ values ('send_receipt', '{"card": "4111", "lines": [17.5]}', '', 2, 5), ('index_
 ADOPT = """
 [adopt.work]
 library = "table"
+done = "delete"
 table = "jobs"
 sink = "main"
 kind = "kind"

@@ -32,6 +32,7 @@ CUSTOM_TABLE = """
 """
 CUSTOM_SETTINGS = {
     "library": "table",
+    "done": "delete",
     "table": "jobs",
     "sink": "jobs",
     "id": ["tenant_id", "number"],

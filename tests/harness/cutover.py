@@ -18,7 +18,15 @@ create table if not exists jobs (
   run_at timestamptz not null default now()
 )
 """
-ADOPT = {"library": "table", "table": "jobs", "sink": "main", "kind": "kind", "key": "account", "run_at": "run_at"}
+ADOPT = {
+    "library": "table",
+    "done": "delete",
+    "table": "jobs",
+    "sink": "main",
+    "kind": "kind",
+    "key": "account",
+    "run_at": "run_at",
+}
 NO_GATES = {"verified": "0s", "quiet": "0s", "deployed": False}
 PATIENT = {"lease": LONG_LEASE, "send_timeout": "15s"}
 """A busy machine must not make a send time out: that would be a duplicate."""

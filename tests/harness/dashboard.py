@@ -36,6 +36,7 @@ root = {{ password = "{PASSWORD}", role = "operator", payloads = "unmasked" }}
 ADOPTION = """
 [adopt.jobs]
 library = "table"
+done = "delete"
 table = "jobs"
 sink = "emails"
 kind = "kind"

@@ -81,7 +81,14 @@ def pages_per_job(url, conn, adoption, jobs, write_later=None, path="python"):
 
 
 def custom_adoption(outbox, settings):
-    adoption = {"library": "table", "table": "jobs", "sink": "main", "kind_is": "Job", "run_at": "run_at"}
+    adoption = {
+        "library": "table",
+        "done": "delete",
+        "table": "jobs",
+        "sink": "main",
+        "kind_is": "Job",
+        "run_at": "run_at",
+    }
     outbox.configure(
         adopt={"jobs": adoption | {"native_workers": "none", "ahead": 10_000, "shared_rate": 0} | settings}
     )

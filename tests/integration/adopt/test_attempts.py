@@ -17,6 +17,7 @@ INSERT = "insert into jobs (kind, payload, queue, attempts, most) values ('doome
 ADOPT = """
 [adopt.work]
 library = "table"
+done = "delete"
 table = "jobs"
 sink = "main"
 kind = "kind"

@@ -17,7 +17,14 @@ from tests.servers.base import wait_until
 from tests.servers.postgres import migrate, new_cluster, new_database
 
 EVENTS = "create table events (id bigserial primary key, uid uuid default gen_random_uuid(), kind text, payload json)"
-ADOPTION = {"library": "table", "table": "events", "sink": "main", "kind": "kind", "native_workers": "none"}
+ADOPTION = {
+    "library": "table",
+    "done": "delete",
+    "table": "events",
+    "sink": "main",
+    "kind": "kind",
+    "native_workers": "none",
+}
 
 
 @pytest.fixture

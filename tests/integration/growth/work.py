@@ -42,6 +42,7 @@ from tests.harness.walk import CONFIGURATION, taken, walk
 ADOPTION = """
 [adopt.jobs]
 library = "table"
+done = "delete"
 table = "jobs"
 sink = "rows"
 kind = "kind"
@@ -53,6 +54,7 @@ shadow = "marked"
 
 [adopt.events]
 library = "table"
+done = "delete"
 table = "events"
 sink = "rows"
 native_workers = "none"

@@ -39,7 +39,7 @@ def schedule(name):
 
 def adoption(name, table, sink_name, *, is_bridge=True):
     schema, _, table = table.rpartition(".")
-    end = 'native_workers = "none"' if is_bridge else f"[cutover.{name}]\nauto_start = true"
+    end = 'native_workers = "none"\ntakeover_wait = 0' if is_bridge else f"[cutover.{name}]\nauto_start = true"
     return f"""[adopt.{name}]
 library = "table"
 schema = "{schema or "public"}"

@@ -6,7 +6,7 @@ import pytest
 
 from relay.adopt.jobs import Job
 
-TABLE = {"kind": "kind", "priority": "rank"}
+TABLE = {"done": "delete", "kind": "kind", "priority": "rank"}
 
 
 def levels(name, numbers, **options):

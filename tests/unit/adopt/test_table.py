@@ -24,7 +24,7 @@ TYPES = {
 
 
 def table(**options: Any) -> Table:
-    return Table(Place(table="jobs"), TableOptions(**{"kind": "kind", **options}))
+    return Table(Place(table="jobs"), TableOptions(**{"kind": "kind", "done": "delete", **options}))
 
 
 def check(types: dict[str, str], **options: Any) -> list[str]:
@@ -59,7 +59,8 @@ def check(types: dict[str, str], **options: Any) -> list[str]:
     ],
 )
 def test_what_does_not_go_together_is_told(tmp_path: Path, lines: str, said: str) -> None:
-    text = f'{MEMORY}[adopt.jobs]\nlibrary = "table"\nsink = "orders"\n{lines}\n'
+    done = "" if "done =" in lines else 'done = "delete"'
+    text = f'{MEMORY}[adopt.jobs]\nlibrary = "table"\nsink = "orders"\n{lines}\n{done}\n'
     assert problems(tmp_path, text) == [Facts(f"relay.toml: {said}")]
 
 

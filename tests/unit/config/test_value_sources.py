@@ -30,7 +30,7 @@ REQUIRED = {
     "sns type": {"topic": "arn:aws:sns:us-east-1:123456789012:a"},
     "local type": {"jobs": ["a"]},
     "pgmq library": {"queue": "a"},
-    "table library": {"table": "a", "kind": "a", "state": "a", "waiting": ["b"]},
+    "table library": {"table": "a", "kind": "a", "state": "a", "waiting": ["b"], "done": "delete"},
     "DatabaseSettings": {"url": "postgresql://127.0.0.1:1/app"},
     "SinkKeys": {"type": "memory"},
     "AdoptKeys": {"library": "good_job"},

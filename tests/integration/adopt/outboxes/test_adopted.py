@@ -16,6 +16,7 @@ TABLE = """
 """
 ADOPT = {
     "library": "table",
+    "done": "delete",
     "table": "outbox",
     "sink": "main",
     "kind": "kind",

@@ -43,7 +43,9 @@ def test_the_content_of_a_large_object_is_sent(shop, column_type):
 
     def problems(body):
         table = ("public", "outbox")
-        return unread_large_objects(shop.app, table, read_definition(shop.app, table), TableOptions(body=body))
+        return unread_large_objects(
+            shop.app, table, read_definition(shop.app, table), TableOptions(body=body, done="delete")
+        )
 
     for body in ("payload", {"sql": "payload::text"}, {"sql": "jsonb_build_object('payload', payload)"}):
         assert problems(body) == [Facts(keys["body"]["sql"])]

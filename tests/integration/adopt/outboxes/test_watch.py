@@ -25,7 +25,7 @@ PARTITIONED = f"""
 VIEW = "create view outbox as table relay.debezium_outbox"
 INSERT = "insert into outbox values (gen_random_uuid(), 'order', '1', 'order.paid', '{}')"
 JOBS = "create table jobs (id bigserial primary key, payload jsonb default '{}', run_at timestamptz default now())"
-ADOPT = {"library": "table", "table": "jobs", "sink": "main", "kind_is": "job", "run_at": "run_at"}
+ADOPT = {"library": "table", "done": "delete", "table": "jobs", "sink": "main", "kind_is": "job", "run_at": "run_at"}
 
 
 @pytest.fixture

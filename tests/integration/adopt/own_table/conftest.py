@@ -60,7 +60,9 @@ class Shop:
         return plan, tomllib.loads(plan["configuration"]).get("adopt", {}).get(plan["name"])
 
     def describe(self, keys, table="jobs", head_start="1h"):
-        """Configure the adoption by hand."""
+        """Configure the adoption by hand. Sent rows are deleted, unless the keys have `done`."""
+        if "done" not in tomllib.loads(keys):
+            keys += '\ndone = "delete"'
         section = f'[adopt.jobs]\nlibrary = "table"\ntable = "{table}"\nsink = "main"\nshared_rate = 0\n{keys}\n'
         gates = 'gates = { verified = "0s", quiet = "0s", deployed = false }'
         self.owner.configure(f'{SINK}{section}[cutover.jobs]\nhead_start = "{head_start}"\n{gates}\n')

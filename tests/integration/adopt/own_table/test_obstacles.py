@@ -38,7 +38,9 @@ def test_each_step_names_what_is_no_table(shop, cause):
 
 def test_jobs_still_move_from_a_view_and_only_their_rollback_is_refused(shop):
     shop.create(f"{STORED}; {VIEW}; grant all on jobs to relay_worker")
-    shop.owner.configure(f'{SINK}[adopt.jobs]\nlibrary = "table"\ntable = "jobs"\nsink = "main"\nkind = "kind"\n')
+    shop.owner.configure(
+        f'{SINK}[adopt.jobs]\nlibrary = "table"\ntable = "jobs"\nsink = "main"\nkind = "kind"\ndone = "delete"\n'
+    )
     shop.owner("apply")
     assert shop.relay.json("adopt", "inventory", "jobs")["sampled"] == 1
     drain(shop.mover())

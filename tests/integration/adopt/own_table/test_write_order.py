@@ -43,6 +43,6 @@ def test_the_order_and_its_doubt_need_no_privilege_on_the_table(shop):
     for nth, (columns, settings, order, doubt) in enumerate(CASES):
         shop.sql(f"create table t{nth} ({columns}, k text)")
         definition = read_definition(shop.app, ("public", f"t{nth}"))
-        found = find_write_order(definition, TableOptions.model_validate({"key": "k", **settings}))
+        found = find_write_order(definition, TableOptions.model_validate({"key": "k", "done": "delete", **settings}))
         assert found.order == tuple(order.split()), columns
         assert doubt in found.warning if doubt else found.warning is None, columns

@@ -119,7 +119,7 @@ def test_an_infinite_time_stops_no_count(outbox, start, tmp_path, created_at):
                   values ('infinity', 'infinity'), ('-infinity', '-infinity'), (now(), now())""")
     mover = start(run_at="run_at", created_at=created_at)
     done = Command(outbox.url, tmp_path).run("adopt", "inventory", "events", "--json", **outbox.environment)
-    assert [(kind["due"], kind["scheduled"]) for kind in json.loads(done.stdout)["kinds"]] == [(2, 1)]
+    assert [(kind["due"], kind["scheduled"]) for kind in json.loads(done.stdout)["counts"]] == [(2, 1)]
     drain(mover)
     assert outbox.count() == 2
 
