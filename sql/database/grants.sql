@@ -21,7 +21,7 @@ begin
   -- Functions are executable by PUBLIC by default, and a restore can bring that default back.
   revoke execute on all functions in schema relay from public;
   grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks, relay.keyless_tables,
-                            relay.unnamed_headers, relay.schema_version
+                            relay.unnamed_headers, relay.schema_version, relay.as_json
      to public;
   -- Only an upgrade from schema 2 leaves these functions: see upgrades/0016_waiting.sql.
   for v_function in
@@ -83,7 +83,7 @@ begin
                               relay.reschedule, relay.hold_of, relay.publish_with_priority, relay.enqueue_with_priority,
                               relay.cancel_task
        to relay_worker;
-    grant execute on function relay.run_schedule, relay.note_source_tables, relay.as_json to relay_worker;
+    grant execute on function relay.run_schedule, relay.note_source_tables to relay_worker;
     grant execute on function relay.store_failure, relay.store_job_failure, relay.is_key_waiting, relay.add_attempt to relay_worker;
     grant execute on function relay.job_state, relay.cancel_kind, relay.reschedule_kind, relay.is_job_id, relay.job_ids
        to relay_worker;

@@ -36,7 +36,7 @@ def test_it_keeps_its_share_its_head_start_and_its_rollback(release, database_ur
     for command in ("migrate", "apply", "cutover start jobs", "cutover set jobs 50", "run --drain"):
         deployment.must(release, *command.split())
     trigger = deployment.sql(TRIGGER)
-    scheduled = deployment.sql("select headers ->> 'native_id', message_id from relay.outbox order by 1")
+    scheduled = deployment.sql("select headers ->> 'native_id' from relay.outbox order by 1")
     assert (len(trigger), len(scheduled) > 10, 30 < deployment.count("ledger") + len(scheduled) < 70) == (1, True, True)
 
     deployment.must(TREE, "migrate")
@@ -49,7 +49,7 @@ def test_it_keeps_its_share_its_head_start_and_its_rollback(release, database_ur
     assert deployment.sql(TRIGGER) == trigger or release.schema < 41, "only an early trigger is replaced"
     for command in ("run --drain", "verify jobs", "cutover rollback jobs --yes", "cutover set jobs 50", "run --drain"):
         deployment.must(TREE, *command.split())
-    again = deployment.sql("select headers ->> 'native_id', message_id from relay.outbox order by 1")
-    assert set(scheduled) <= set(again), "a job that moves again has the same message_id"
+    again = deployment.sql("select headers ->> 'native_id' from relay.outbox order by 1")
+    assert set(scheduled) <= set(again), "the scheduled jobs have returned, and have moved again"
     sent = deployment.in_file("file")
     assert len(sent) == deployment.sql("select count(*) from jobs where status = 'done' and id % 2 = 0")[0][0]

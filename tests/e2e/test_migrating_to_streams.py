@@ -32,7 +32,6 @@ CUSTOM_TABLE = """
 """
 CUSTOM_SETTINGS = {
     "library": "table",
-    "done": "delete",
     "table": "jobs",
     "sink": "jobs",
     "id": ["tenant_id", "number"],

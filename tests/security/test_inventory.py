@@ -23,6 +23,7 @@ PUBLIC_MAY_CALL = {
     "relay.hash_of(text,uuid)",
     "relay.bucket_of(text,text,uuid)",
     "relay.names_sinks(text)",
+    "relay.as_json(bytea)",
     "relay.schema_version()",
     "relay.keyless_tables()",
     "relay.unnamed_headers()",

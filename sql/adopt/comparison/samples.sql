@@ -59,8 +59,7 @@ select t.tableoid, t.ctid::text, {id}, relay_is_recent, ({waiting}) is true, ({i
 
 -- name: eligible
 -- Rows that have failed or are not yet due are left out, because neither the producer nor the relay would have sent them.
-(%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+{adopt/libraries/table/is_selected}
 and ({failed}) is not true and (({waiting}) and not ({due})) is not true
 
 -- name: oldest_first

@@ -17,6 +17,5 @@ select count(*), (array_agg(r.name))[:5], (array_agg(distinct r.state))[:5], boo
   from (select {name} as name, case when not {locked} then coalesce(left({state}::text, 40), 'null') end as state, {locked} as is_locked
           from {jobs} t
          where ({running} or {unlisted} or {locked})
-           and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-           and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+           and {adopt/libraries/table/is_selected}
          limit %(limit)s) r

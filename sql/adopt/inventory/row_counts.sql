@@ -1,9 +1,5 @@
 -- Accounts for the rows of a custom table. See relay/adopt/inventory/row_counts.py.
 
--- name: selected
-((%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
- and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[])))
-
 -- name: differs
 {column} is distinct from {value}
 
@@ -17,7 +13,7 @@ when ({term}) is not true then {reason}
 -- If a column such as published_at marks the sent rows, the index for polling also serves `not_done`.
 select case {reasons} else 'outside the adoption''s kinds or queues' end, count(*)
   from {jobs} t
- where ({not_done}) and (({terms}) and {adopt/inventory/row_counts/selected}) is not true
+ where ({not_done}) and (({terms}) and {adopt/libraries/table/is_selected}) is not true
  group by 1
  order by 2 desc, 1
 
@@ -34,7 +30,7 @@ select (select relay_rows from done),
        coalesce(max({attempts}), 0),
        extract(epoch from now() - min(nullif(greatest({since}, {created_at}), '-infinity')))::float8
   from {jobs} t
- where ({waiting}) and ({due}) and {adopt/inventory/row_counts/selected}
+ where ({waiting}) and ({due}) and {adopt/libraries/table/is_selected}
 
 -- name: done_sample
 select count(*) filter (where {term}) from (select * from {jobs} t where ({not_done}) is not true limit {limit}) t
@@ -44,5 +40,5 @@ select from {jobs} t where ({not_done}) and {term} limit 1
 
 -- name: exhausted
 select count(*) from (select {attempts} as attempts, {max_attempts} as max_attempts from {jobs} t
-                       where ({waiting}) and {adopt/inventory/row_counts/selected} limit 100000) s
+                       where ({waiting}) and {adopt/libraries/table/is_selected} limit 100000) s
  where s.max_attempts between 1 and s.attempts

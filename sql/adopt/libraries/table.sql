@@ -19,8 +19,8 @@
 
 -- name: is_selected
 -- Before PostgreSQL 18, `like` refuses a case-insensitive collation.
-(%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-and (%(kinds)s::text[] is null or {kind} collate "C" like any (%(kinds)s::text[]))
+((%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
+ and (%(kinds)s::text[] is null or {kind} collate "C" like any (%(kinds)s::text[])))
 
 -- name: take_keys
 -- Like `take`, for a table with keys. A job must not overtake a job of its key that a worker holds, because that job may fail and

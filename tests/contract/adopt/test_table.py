@@ -132,6 +132,7 @@ class TestTableInSql(StandIn, LibraryContract):
         "where": "not picked",
         "running": {"sql": "picked"},
         "order": ["n"],
+        "done": "delete",
     }
     made = """
         create table jobs (tenant text default 'a "b", %%c', n bigserial, queue text, payload jsonb, due bigint,

@@ -26,6 +26,7 @@ class PlainTableSide(StandIn):
         "attempts": "attempts",
         "empty": ["locked_by"],
         "order": ["id"],
+        "done": "delete",
     }
     made = PLAIN
     insert = """

@@ -183,7 +183,7 @@ class Fragments:
         """Return the condition that a job's id is in `ids`, which is SQL for an array of texts."""
         parts = self.options.id_parts
         if len(parts) == 1:
-            return part("among_ids", self._value(parts[0]), ids=ids, type=SQL(self.id_type(parts[0])))
+            return part("among_ids", self._typed_id(), ids=ids, type=SQL(self.id_type(parts[0])))
         elements = COMMA.join(map(self.id_element, parts))
         return part("among_keys", COMMA.join(map(raw, parts)), ids=ids, elements=elements)
 
@@ -193,8 +193,15 @@ class Fragments:
     def _not_staying(self) -> Composable:
         parts = self.options.id_parts
         if len(parts) == 1:
-            return part("not_among_ids", self._value(parts[0]), ids=part("staying"), type=SQL(self.id_type(parts[0])))
+            return part("not_among_ids", self._typed_id(), ids=part("staying"), type=SQL(self.id_type(parts[0])))
         return part("not_among_ids", self._id(), ids=part("staying"), type=SQL("text"))
+
+    def _typed_id(self) -> Composable:
+        """Return an id of one part in its own type. Unless it is made from a time, it stays usable for an index."""
+        (source,) = self.options.id_parts
+        if isinstance(source, Expression) and any(map(self._may_render_time, self.id_columns())):
+            return self._rendered(source, raw(source), self.id_type(source))
+        return self._value(source)
 
     def id_element(self, column: Source) -> Composable:
         """Return the value of a column in `given.key`, which is a composite id as a JSON array."""

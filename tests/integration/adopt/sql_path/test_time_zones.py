@@ -9,7 +9,6 @@ from tests.integration.adopt.sql_path.conftest import ADD, TABLE, oldest_and_new
 
 both_paths = pytest.mark.parametrize("path", ["sql", "python"])
 LOCAL_TIMES = f"{TABLE}; alter table events add send_at timestamp, add day date, add noted timestamp"
-NOON = "'2020-06-01 12:00+00'"
 
 
 @both_paths
@@ -48,6 +47,13 @@ def test_ids_keys_and_payloads_are_the_same_in_every_zone(outbox, start, path, b
         outbox.sql("update events set sent_at = null")
     in_utc, in_zone = outbox.sql("select kind, key, payload::text, headers, message_id from relay.outbox order by id")
     assert (in_zone, in_zone[1]) == (in_utc, "2020-06-01 00:30:00+00")
+
+
+@both_paths
+def test_an_id_that_is_computed_from_a_time_finds_its_row(outbox, start, path):
+    outbox.sql(f"{TABLE}; insert into events (created_at) values ('2020-06-01 00:30+00')")
+    drain(start(path=path, time_zone="Asia/Tokyo", id={"sql": "id || ' ' || created_at"}))
+    assert outbox.sql("select headers ->> 'native_id' from relay.outbox") == [("1 2020-06-01 00:30:00+00",)]
 
 
 def test_a_failing_row_with_a_time_in_its_id_stays_alone(outbox, start):

@@ -1,0 +1,49 @@
+"""A head start selects the jobs that its relay will take, whichever zones the application and the adoption have."""
+
+import pytest
+
+from tests.integration.adopt.own_table.conftest import drain
+
+TABLE = """
+create table jobs (id bigserial, created_at timestamptz default now(), payload jsonb default '1', send_at timestamp,
+                   run_at timestamptz not null default now(), status text not null default 'new',
+                   primary key (id, created_at))
+"""
+KEYS = """
+id = ["id", "created_at"]
+kind_is = "Note"
+body = {{ sql = "jsonb_build_array(created_at)" }}
+run_at = "run_at"
+time_zone = "{zone}"
+where = "status = 'new' and send_at <= now()"
+done = {{ status = "done" }}
+head_start_by = "{method}"
+"""
+ADD = "insert into jobs (send_at) select now() at time zone %s + n * interval '1 min' from unnest(array[-30, 30]) n"
+HIDDEN = "select id from jobs where status = 'done' or run_at > now()"
+
+
+@pytest.mark.parametrize("zone", ["America/New_York", "Asia/Tokyo"])
+@pytest.mark.parametrize("method", ["delay", "reservation"])
+def test_a_trigger_hides_only_the_job_that_is_due_in_the_zone(shop, method, zone):
+    shop.create(TABLE)
+    shop.describe(KEYS.format(zone=zone, method=method))
+    shop.start(100)
+    mover = shop.mover()
+    app = shop.connect(options="-c timezone=Asia/Tehran")
+    app.execute(ADD, [zone])
+    app.execute("set constraints all immediate")
+    assert app.execute("show timezone").fetchall() == [("Asia/Tehran",)]
+    app.commit()
+    assert shop.sql(HIDDEN) == [(1,)]
+    drain(mover)
+    assert shop.messages("right(payload ->> 0, 6), right(headers ->> 'native_id', 8)") == [("+00:00", '+00:00"]')]
+    mover.leave()
+    shop.owner("cutover", "rollback", "jobs", "--yes")
+    assert (shop.sql(HIDDEN), shop.messages()) == ([], [])
+
+
+def test_a_claim_condition_leaves_the_zone_of_the_workers_session_alone(shop):
+    shop.create(TABLE)
+    shop.describe(KEYS.format(zone="Asia/Tokyo", method="condition"))
+    assert "set_config" not in shop.owner("adopt", "plan", "jobs")
