@@ -89,7 +89,7 @@ class Habits(NamedTuple):
     partitioner: str | None = None
     """The value of the client's option `partitioner` that keeps each key in its partition; None if the present does."""
     partition_warning: str | None = None
-    """Why keys would change their partition with any value of that option."""
+    """Why some keys would change their partition with any value of that option."""
     has_tombstones: bool = False
     has_keys: bool = False
     has_binary_keys: bool = False

@@ -128,4 +128,6 @@ def describe(difference: Difference) -> str:
     text = f"{difference.code} ({rows}): {difference.what}"
     if options:
         text += f". To match: {options}"
+    elif difference.code == "partition" or difference.cause == "lookalike":
+        text += f": {difference.advice}"
     return text

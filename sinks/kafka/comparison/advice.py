@@ -6,8 +6,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, get_args
 
-from confluent_kafka import consistent, fnv1a, murmur2
-
 from sinks.base import Message, Unsendable
 from sinks.kafka.client import KafkaRecord
 from sinks.kafka.comparison.pairing import ConsumerRecord, Pair
@@ -16,12 +14,6 @@ from sinks.shared.envelopes.debezium import Converter
 from sinks.shared.envelopes.debezium_headers import ColumnType, encode
 from sinks.template import Template
 
-PARTITIONERS: Final[Mapping[str, Callable[[bytes, int], int]]] = {
-    "murmur2": murmur2,
-    "fnv1a": fnv1a,
-    "consistent": consistent,
-}
-"""librdkafka's partitioners that hash the key. They match the defaults of Java, Sarama and librdkafka respectively."""
 HEADER: Final = "header:"
 _SCHEMA: Final = re.compile(rb'\{"schema":(\{[^{}]*\}),"payload":')
 
@@ -49,71 +41,6 @@ def part_of(record: ConsumerRecord, code: str) -> Any:
     if code.startswith(HEADER):
         return [value for name, value in record.headers if name == code.removeprefix(HEADER)]
     return getattr(record, code)
-
-
-def partition_of(partitioner: str, key: bytes | None, partitions: int) -> int | None:
-    """Return the partition of a key; None if the partitioner chooses at random."""
-    function = PARTITIONERS.get(partitioner.removesuffix("_random"))
-    is_random = key is None or (not key and partitioner == "consistent_random")
-    if function is None or is_random:
-        return None
-    return function(key or b"", partitions)
-
-
-def their_partitioner(
-    records: Sequence[ConsumerRecord], partitions: Mapping[str, int], our_partitioner: str
-) -> str | None:
-    """Return a partitioner that reproduces the partitions of all the existing producer's keyed records, or None.
-    `our_partitioner` is tried first.
-    """
-    keyed_records = [record for record in records if record.key]
-    for name in (our_partitioner, *(f"{algorithm}_random" for algorithm in PARTITIONERS)):
-        if all(
-            partition_of(name, record.key, partitions[record.topic]) == record.partition for record in keyed_records
-        ):
-            return name
-    return None
-
-
-def unknown_partitioner(
-    records: Sequence[ConsumerRecord], partitions: Mapping[str, int], our_partitioner: str
-) -> tuple[str, str]:
-    """Return the cause and the advice for partitions that no setting explains."""
-    placements = {(record.key, record.partition, partitions[record.topic]) for record in records if record.key}
-    remedy = "which the relay lacks; stop the producer and let consumers catch up before the relay sends"
-    if all(kafkajs_legacy_partition(key, count) == partition for key, partition, count in placements):
-        return "kafkajs_legacy", f"the producer uses kafkajs's legacy partitioner, {remedy}"
-    mismatches = [
-        (key, partition)
-        for key, partition, count in placements
-        if partition_of(our_partitioner, key, count) != partition
-    ]
-    for old_count in range(1, max(count for _, _, count in placements)):
-        if all(partition_of(our_partitioner, key, old_count) == partition for key, partition in mismatches):
-            return (
-                "grown",
-                f"these records fit a partition count of {old_count}; if the topic has grown, compare newer rows",
-            )
-    return "custom", f"the producer uses a custom partitioner, {remedy}"
-
-
-def kafkajs_legacy_partition(key: bytes, partitions: int) -> int:
-    """Return the partition that kafkajs's `LegacyPartitioner` chooses.
-
-    Its hash is MurmurHash2, except that products are rounded to doubles, and a last partial word is mixed twice.
-    """
-
-    def times_m(word: int) -> int:
-        return int(float(word - (word >> 31 << 32)) * 0x5BD1E995) & 0xFFFFFFFF
-
-    state = 0x9747B28C ^ len(key)
-    words = [int.from_bytes(key[start : start + 4], "little") for start in range(0, len(key), 4)]
-    for word in map(times_m, words):
-        state = times_m(state) ^ times_m(word ^ word >> 24)
-    if len(key) % 4:
-        state = times_m(state ^ words[-1])
-    state = times_m(state ^ state >> 13)
-    return ((state ^ state >> 15) & 0x7FFFFFFF) % partitions
 
 
 def columns_with(message: Message, text: str) -> Iterator[tuple[str, ColumnType]]:

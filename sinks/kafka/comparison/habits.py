@@ -4,14 +4,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from sinks.contract.takeover import Habits
-from sinks.kafka.comparison.advice import their_partitioner, unknown_partitioner
 from sinks.kafka.comparison.pairing import ConsumerRecord
+from sinks.kafka.comparison.partitioners import MIN_KEYS, diagnose
 from sinks.kafka.reader import TopicReader
 
 MAX_TOPICS: Final = 5
 RECORDS_PER_TOPIC: Final = 1000
-MIN_KEYS: Final = 5
-"""The number of keys below which any partitioner may fit by chance."""
 
 
 def read_habits(reader: TopicReader, topics: Sequence[str], our_partitioner: str) -> Habits:
@@ -24,16 +22,15 @@ def read_habits(reader: TopicReader, topics: Sequence[str], our_partitioner: str
         has_keys=bool(records),
         has_binary_keys=any(_has_binary_keys(records, topic) for topic in existing_topics),
     )
-    partitioner = their_partitioner(records, partitions, our_partitioner)
-    if partitioner == our_partitioner:
+    diagnosis = diagnose(records, partitions, our_partitioner)
+    if diagnosis.partitioner == our_partitioner and not diagnosis.cause:
         return habits
     keys = {record.key for record in records if partitions[record.topic] > 1}
     if len(keys) < MIN_KEYS:
         return habits._replace(partition_warning="the topic has too few keys to show the producer's partitioner")
-    if partitioner is None:
-        _, advice = unknown_partitioner(records, partitions, our_partitioner)
-        return habits._replace(partition_warning=advice)
-    return habits._replace(partitioner=partitioner)
+    if diagnosis.partitioner in (None, our_partitioner):
+        return habits._replace(partition_warning=diagnosis.advice)
+    return habits._replace(partitioner=diagnosis.partitioner)
 
 
 def _has_binary_keys(records: Sequence[ConsumerRecord], topic: str) -> bool:

@@ -4,6 +4,9 @@ Any part of that record may differ from ours, even its id. So records are paired
 of id, topic, key and value. The most reliable signature is tried first. A wrong pair can report a false difference, but
 not a false match, because records count as equal only if they have the same bytes. A row that is still unpaired gets
 the record that has its key and shares the most fields with it.
+
+A row that still waits usually has no record, and the earlier events of its key resemble it. So such a row needs
+stronger evidence.
 """
 
 import base64
@@ -27,6 +30,7 @@ MAX_LAYERS: Final = 4
 """The maximum number of envelopes and string encodings that are removed from a value."""
 CLOCK_SKEW_US: Final = 60_000_000
 """The maximum number of microseconds by which a record's timestamp may precede the creation of its row."""
+TIMESTAMP_PRECISION_US: Final = 1000
 BY_KEY_AND_VALUE: Final = 4
 IN_OTHER_TOPIC: Final = 6
 BY_VALUE: Final = 7
@@ -94,6 +98,7 @@ class Pairing:
         self._latest_us: dict[str, dict[str, int]] = {_normalized_key(record.key): {} for _, record in samples}
         self._candidates: dict[Signature, deque[tuple[int, ConsumerRecord]]] = {}
         self._serial_numbers = count()
+        self._rows_with_lookalike: set[str] = set()
 
     def add(self, record: ConsumerRecord) -> None:
         """Consider a record as a candidate. The records of a partition must be added in offset order."""
@@ -117,6 +122,10 @@ class Pairing:
     def latest_us(self, our_record: ConsumerRecord) -> int | None:
         """Return the time of the latest record with this topic and key; None if there is none."""
         return self._latest_us[_normalized_key(our_record.key)].get(our_record.topic)
+
+    def has_lookalike(self, row: SampleRow) -> bool:
+        """Return whether `pairs` has taken a record for an earlier event's, although it may be this waiting row's."""
+        return row.id in self._rows_with_lookalike
 
     def pairs(self) -> list[Pair]:
         """Return the rows that have a record. No record is paired twice."""
@@ -145,11 +154,15 @@ class Pairing:
     def _unused_candidates(
         self, index: int, signature: Signature, used_numbers: set[int], confirmed_topics: Collection[str] = ()
     ) -> Iterator[tuple[int, ConsumerRecord]]:
-        for candidate in reversed(self._candidates.get(signature, ())):
-            if candidate[0] not in used_numbers and _may_pair(
-                Pair(*self._samples[index], candidate[1]), signature[0], confirmed_topics
-            ):
-                yield candidate
+        rank = signature[0]
+        for number, their_record in reversed(self._candidates.get(signature, ())):
+            pair = Pair(*self._samples[index], their_record)
+            if number in used_numbers or not _may_pair(pair, rank, confirmed_topics):
+                continue
+            if pair.row.is_waiting and rank in WITHOUT_ID and _is_older(pair, TIMESTAMP_PRECISION_US):
+                self._rows_with_lookalike.add(pair.row.id)
+            else:
+                yield number, their_record
 
     def _first_offset(self, signature: Signature, record: ConsumerRecord) -> int | None:
         copies = self._candidates[signature]
@@ -187,14 +200,24 @@ class Pairing:
                     and self._signature_counts[signature] == 1
                     and their_record.topic == record.topic
                 )
-                if shared_count == len(our_fields) or is_close:
-                    pair = Pair(row, record, their_record, self._first_offset(signature, their_record), is_similar=True)
+                has_all_fields = shared_count == len(our_fields)
+                if not (has_all_fields or is_close):
+                    continue
+                pair = Pair(row, record, their_record, self._first_offset(signature, their_record), is_similar=True)
+                if row.is_waiting and not (has_all_fields or self._is_only_later_record(pair, signature)):
+                    self._rows_with_lookalike.add(row.id)
+                else:
                     matches.append((shared_count / len(our_fields | their_fields), -index, number, pair))
         for _, negated_index, number, pair in sorted(matches, reverse=True):
             if -negated_index not in pairs and number not in used_numbers:
                 pairs[-negated_index] = pair
                 used_numbers.add(number)
         return bool(matches)
+
+    def _is_only_later_record(self, pair: Pair, field: Signature) -> bool:
+        """Return whether a candidate is known to be no older than its row, and no other record has this field."""
+        has_times = bool(pair.row.message.created_us and pair.their_record.created_us)
+        return has_times and len(self._candidates[field]) == 1
 
 
 @lru_cache(maxsize=4096)
@@ -213,11 +236,16 @@ def _may_pair(pair: Pair, rank: Hashable, confirmed_topics: Collection[str]) -> 
     Args:
         confirmed_topics: our topics in which more reliable signatures have already matched records.
     """
-    row, our_record, their_record = pair[:3]
+    our_record, their_record = pair.our_record, pair.their_record
     if rank == BY_VALUE and our_record.topic in confirmed_topics and their_record.topic != our_record.topic:
         return False
-    is_older = their_record.created_us is not None and their_record.created_us < row.message.created_us - CLOCK_SKEW_US
-    return not (is_older and rank in WITHOUT_ID)
+    return not (rank in WITHOUT_ID and _is_older(pair, CLOCK_SKEW_US))
+
+
+def _is_older(pair: Pair, tolerance_us: int) -> bool:
+    """Return whether the record's timestamp precedes the creation of the row."""
+    their_us = pair.their_record.created_us
+    return their_us is not None and their_us < pair.row.message.created_us - tolerance_us
 
 
 def _signatures(record: ConsumerRecord, known_ids: Sequence[str] = ()) -> Iterator[Signature]:

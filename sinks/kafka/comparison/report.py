@@ -15,11 +15,9 @@ from sinks.kafka.comparison.advice import (
     changes_for,
     columns_with,
     part_of,
-    partition_of,
-    their_partitioner,
-    unknown_partitioner,
 )
 from sinks.kafka.comparison.pairing import CLOCK_SKEW_US, Pair
+from sinks.kafka.comparison.partitioners import diagnose, partition_of
 from sinks.kafka.comparison.search import Search
 from sinks.kafka.comparison.values import changed_fields, meaning, without_nulls
 from sinks.kafka.reader import TopicReader
@@ -72,6 +70,10 @@ EXPLANATIONS: Final = {
     "unsent": (
         "they still wait, and have no record in the topics that were read",
         "let the producer catch up; if it marks no rows, also check the topic and the value",
+    ),
+    "lookalike": (
+        "they still wait, and the similar records with their keys seem to be those of earlier events",
+        "if the producer neither marks nor deletes rows, check whether it has sent these",
     ),
     "unread": (
         "the search reached its limit before it found their records",
@@ -189,8 +191,8 @@ def _add_missing(result: Comparison, search: Search, sink: SinkModel) -> None:
             continue
         difference = _difference({"no_topic": "topic", "expired": "resend"}.get(cause, "missing"), rows, cause)
         if search.pairs and difference.code != "resend":
-            if cause == "unsent":
-                difference.names = [cause]
+            if cause in ("unsent", "lookalike"):
+                difference.names = ["unsent"]
             else:
                 difference.names = kinds if len(kinds) <= MAX_NAMES else []
         if cause == "no_topic":
@@ -341,14 +343,12 @@ def _partition_differences(
     difference = Difference("partition", description, len(mismatches), example.row.id)
     difference.ours = "any" if partition is None else str(partition)
     difference.theirs = str(example.their_record.partition)
-    their_records = [pair.their_record for pair in pairs]
-    partitioner = their_partitioner(their_records, partitions, sink.partitioner)
-    if partitioner is None:
-        difference.cause, difference.advice = unknown_partitioner(their_records, partitions, sink.partitioner)
-    elif partitioner == sink.partitioner:
-        difference.advice = "this follows from the key"
+    diagnosis = diagnose([pair.their_record for pair in pairs], partitions, sink.partitioner)
+    if diagnosis.partitioner in (None, sink.partitioner):
+        difference.cause = diagnosis.cause
+        difference.advice = diagnosis.advice or "this follows from the key"
     else:
-        difference.setting = f'client.partitioner = "{partitioner}"'
+        difference.setting = f'client.partitioner = "{diagnosis.partitioner}"'
         if any(pair.our_record.key != pair.their_record.key for pair in pairs):
             difference.advice = "fix the key too"
     yield difference

@@ -6,8 +6,9 @@ from typing import Final
 
 from sinks.base import SinkUnavailable
 from sinks.contract.takeover import Position, SampleRow
-from sinks.kafka.comparison.advice import SinkModel, partition_of
+from sinks.kafka.comparison.advice import SinkModel
 from sinks.kafka.comparison.pairing import CLOCK_SKEW_US, ConsumerRecord, Pair, Pairing
+from sinks.kafka.comparison.partitioners import partition_of
 from sinks.kafka.reader import TopicReader
 
 INITIAL_DEPTH: Final = 2000
@@ -183,7 +184,7 @@ class Search:
             if not self.pairs and has_key and may_have_been_sent:
                 yield row, "other_values"
             elif row.is_waiting and _is_after(row.position, last_position):
-                yield row, "unsent"
+                yield row, "lookalike" if self._pairing.has_lookalike(row) else "unsent"
             elif "unread" in gaps:
                 yield row, "unread"
             elif self.pairs and "expired" in gaps:

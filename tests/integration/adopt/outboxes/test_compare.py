@@ -7,7 +7,7 @@ from random import Random
 from uuid import uuid4
 
 import pytest
-from confluent_kafka import Producer, TopicPartition, murmur2
+from confluent_kafka import Producer, TopicPartition, fnv1a, murmur2
 
 from tests.harness.command import Command
 from tests.harness.examples import BLOCK, ROOT
@@ -415,6 +415,22 @@ def test_a_partitioner_without_a_setting_is_diagnosed(team, cause):
     by_kafkajs = [5, 1, 5, 2, 1, 2, 3, 1, 2, 0, 0, 2, 2, 1, 4, 5, 2, 1, 1, 4]  # From kafkajs 2.2.4.
     team.write()
     team.poll(lambda one, n: {"partition": murmur2(one["key"].encode(), 4) if cause == "grown" else by_kafkajs[n % 20]})
+    assert causes(team) == {"partition": cause}
+
+
+@pytest.mark.parametrize(
+    ("cause", "partition_of"),
+    [
+        ("outliers", lambda key, n: (fnv1a(key, 6) + (n == 7)) % 6),
+        ("grown", lambda key, n: fnv1a(key, 3 if n <= 40 else 6)),
+    ],
+)
+def test_the_partitioner_of_most_records_is_named_and_then_the_rest_is_explained(team, cause, partition_of):
+    team.write()
+    team.poll(lambda one, n: {"partition": partition_of(one["key"].encode(), n)})
+    setting = team.compare()[1]["partition"]["setting"]
+    assert setting == 'client.partitioner = "fnv1a_random"'
+    team.configure(setting)
     assert causes(team) == {"partition": cause}
 
 
