@@ -120,6 +120,7 @@ def apply(
         _check_expressions(database, settings)
         if settings.adopt and (dry_run or not setup):
             warn_of_missing_steps(options, database)
+        _warn_of_new_adoptions(database, settings, changes)
         _warn_of_connections(database, settings)
         _warn_of_missing_units(changes, settings)
         _warn_of_unknown_order(settings)
@@ -258,10 +259,16 @@ def _warn_of_jobs(settings: Settings) -> None:
 
     for finding in examine_jobs(settings):
         print_notice(f"Warning: {describe(finding)}")
-    for name, adoption in settings.adopt.items():
-        if adoption.cutover is None and adoption.is_bridge:
+
+
+def _warn_of_new_adoptions(database: Database, settings: Settings, changes: Difference) -> None:
+    from relay.admin.new_adoptions import new_without_cutover
+
+    for adoption in new_without_cutover(database, settings, changes):
+        name = adoption.name
+        if adoption.is_bridge:
             print_notice(f'Warning: relay run will send all waiting rows of "{name}", so its old reader must not run')
-        elif adoption.cutover is None:
+        else:
             print_notice(
                 f'Warning: relay run will move all due jobs of "{name}", with no rollback: [cutover.{name}] is missing'
             )

@@ -10,6 +10,11 @@ values (%(table)s, %(adoption)s, %(sink)s, %(is_permanent)s, %(is_taken)s)
    set sink = excluded.sink, is_permanent = excluded.is_permanent, is_taken = s.is_taken or excluded.is_taken
  where (s.sink, s.is_permanent) is distinct from (excluded.sink, excluded.is_permanent) or excluded.is_taken and not s.is_taken
 
+-- name: adoption_history
+-- Whether a relay has read the table for this adoption, and whether the adoption's cut-over is unfinished.
+select exists (select from relay.source_tables s where s.name = %(table)s and s.adoption = %(adoption)s),
+       exists (select from relay.cutovers c where c.adoption = %(adoption)s and c.finished_at is null)
+
 -- name: triggers
 -- For each table that has or had the capture trigger, return its current oid, whether the trigger fires (null if it is missing), and any
 -- problem with its columns. The old name of a renamed table is omitted if the table still has the trigger.
