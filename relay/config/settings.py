@@ -63,6 +63,12 @@ class DatabaseSettings(Frozen):
 
     `relay doctor`, the dashboard and the watchdog look there for sessions that block vacuum on the primary.
     """
+    backup_roles: tuple[str, ...] | None = None
+    """The roles that run `pg_dump`. The setup and `relay doctor` check that they can read the schema `relay`.
+
+    By default, these are the login roles that can read all of your tables and sequences, and can change no table. Set
+    it to `[]` if none of those makes backups. The setting grants nothing.
+    """
     notify: bool = True
     """If true, an idle relay asks writers to send NOTIFY, and listens for it. If false, it only polls."""
     timeout: Seconds = 30.0

@@ -12,7 +12,7 @@ from typing import Any
 from relay.admin.scope import Scope
 from relay.config.settings import Settings
 from relay.database.connection import Database
-from relay.doctor import configuration, connection, sources
+from relay.doctor import backups, configuration, connection, sources
 from relay.doctor.brokers import examine_brokers
 from relay.doctor.checks import Examination, examine_database
 from relay.doctor.vacuum import Limits
@@ -69,6 +69,7 @@ def examine(
             examination.run("the names of kinds", partial(configuration.names, database, settings))
             examination.run("the number of connections", partial(connection.crowding, database, settings))
             examination.run("other relays", partial(configuration.other_relays, database, settings, scope))
+            examination.run("backup roles", partial(backups.backup_roles, database, settings))
             examination.run("consumed brokers", partial(sources.retention, database, settings))
             names = [sink.name for sink in selected_sinks]
             examination.run("consumer groups", partial(sources.groups, database, settings, names, timeout))

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from relay.admin.apply_plan import difference
+from relay.admin.backup_roles import lacking_grants
 from relay.adopt.bridge.config_file import ConfigFile, locked
 from relay.adopt.bridge.examination import Examination, Inspector, broker_problems, examine_library
 from relay.adopt.bridge.installation import Installation, install, plan_installation
@@ -22,7 +23,7 @@ from relay.adopt.cutover import head_start
 from relay.adopt.planning.plan import Planner
 from relay.commands import Globals
 from relay.commands.connection import open_database
-from relay.commands.init import migration, script
+from relay.commands.init import backups, migration, script
 from relay.commands.init.console import Console, fitted
 from relay.commands.init.dialogue import Dialogue, WentBack
 from relay.commands.init.screens import Screens
@@ -157,17 +158,28 @@ class Flow:
         proposal = self._with_consumer_group(proposal)
         installation = plan_installation(database, proposal, has_consent=self.has_consent)
         file = proposal.file
-        if installation.changes_file or (installation.changes_database and not self.has_consent):
+        has_changes = installation.changes_file or (installation.changes_database and not self.has_consent)
+        if has_changes:
             self._preview_installation(database, proposal, installation)
-            if not (self.has_consent or self.dry_run):
-                ask(f"Write {file.path}, and install this?" if installation.changes_file else "Install this?")
+        backup_roles = lacking_grants(database, installation.settings.database.backup_roles)
+        if has_changes or self._is_interactive or self.dry_run:
+            for role in backup_roles:
+                self._console.print_section(backups.section_title(role), role.grants)
         if self.dry_run:
+            self._console.report(backup_grants=[sql for role in backup_roles for sql in role.grants])
             return
+        if has_changes and not self.has_consent:
+            ask(f"Write {file.path}, and install this?" if installation.changes_file else "Install this?")
+        accepted = self.request.accepted
+        if self._is_interactive and self.installs:
+            accepted = backups.ask_for_consent(backup_roles, accepted)
         if installation.changes_file:
             file.write(proposal.text)
         if self.installs:
             setup = install(database, installation, connector(installation.settings), _print_progress)
             self._console.report(file=file.path, adoption=proposal.name, owner_sql=report_remaining(setup))
+            remaining_grants = backups.set_up_backups(database, installation.settings, accepted, _print_progress)
+            self._console.report(backup_grants=remaining_grants)
             self._print_next_steps(database, proposal, is_revised=proposal.names is None and installation.changes_file)
             if proposal.names and not self.options.as_json:
                 print_steps(installation.adoption, FIRST_STEPS)

@@ -14,6 +14,7 @@ from relay.admin.audit import acting
 from relay.adopt.bridge.install import OwnerNeeded, Setup, gets_bridge_steps, needs_migration, owner_script
 from relay.commands import Globals
 from relay.commands.connection import MIGRATION_TIMEOUT_S, open_database
+from relay.commands.init.backups import accepted_by_variable, set_up_backups
 from relay.commands.output import print_notice
 from relay.config.load import load
 from relay.config.settings import BaseSettings, Settings
@@ -42,7 +43,11 @@ def set_up_tables(options: Globals, settings: Settings) -> dict[str, Any]:
         setup = Setup(database, settings, [*settings.adopt.values()], print_notice)
         setup.grant()
         setup.finish(connector(settings), is_patient=False)
-        return {"owner_sql": report_remaining(setup), "table_problems": setup.problems}
+        return {
+            "owner_sql": report_remaining(setup),
+            "table_problems": setup.problems,
+            "backup_grants": set_up_backups(database, settings, accepted_by_variable(), print_notice),
+        }
 
 
 def set_up_for_delivery(options: Globals, on_notice: NoticeCallback) -> Setup:
@@ -55,6 +60,7 @@ def set_up_for_delivery(options: Globals, on_notice: NoticeCallback) -> Setup:
         ]
         setup.install_schema()
         setup.grant()
+        set_up_backups(database, settings, accepted_by_variable(), on_notice)
         setup.add_sinks()
     return setup
 
