@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Literal, NamedTuple
 
 def digest(data: bytes | None) -> int:
     """Return a 64-bit hash, signed like a bigint. It detects accidents, and is no protection against forgery."""
-    return int.from_bytes(blake2b(data or b"", digest_size=8).digest(), signed=True)
+    return int.from_bytes(blake2b(data or b"", digest_size=8, usedforsecurity=False).digest(), signed=True)
 
 
 @dataclass(slots=True)

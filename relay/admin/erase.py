@@ -191,10 +191,10 @@ def _erase_undelivered(conn: Connection[Any], group: MessageGroup, batch: dict[s
     return len(deleted_rows)
 
 
-def _clean_keys(conn: Connection[Any], sink: str, hashes: list[int], errors: list[str], result: Erasure) -> int:
+def _clean_keys(conn: Connection[Any], sink: str, hashes: list[int], errors: list[int], result: Erasure) -> int:
     """Remove the erased messages' data from `relay.stuck_keys`, and return the number of deleted keys.
 
-    `hashes` are those of the messages' keys, and `errors` the MD5 digests of their errors.
+    `hashes` are those of the messages' keys, and `errors` those of their errors.
     """
     keys = {"sink": sink, "hashes": hashes, "errors": errors}
     is_blocked = dict(conn.execute(statement("admin/erase/lock_keys"), keys).fetchall())

@@ -101,12 +101,12 @@ select o.ctid, o.id
 -- name: delete_pending
 -- After admin/messages/unclaimed and admin/messages/withdraw. Returns what `scrub_keys` and `record_withdrawn` need.
 delete from relay.outbox where ctid = any(%(ctids)s)
-returning id, relay.hash_of(key, null), md5(last_error), headers ->> 'adopted_from'
+returning id, relay.hash_of(key, null), hashtextextended(last_error, 0), headers ->> 'adopted_from'
 
 -- name: delete_dead
 -- Returns the same as `delete_pending`.
 delete from relay.dead where id = any(%(ids)s) and sink = %(sink)s
-returning id, relay.hash_of(key, null), md5(error), headers ->> 'adopted_from'
+returning id, relay.hash_of(key, null), hashtextextended(error, 0), headers ->> 'adopted_from'
 
 -- name: record_withdrawn
 -- Record erased jobs of running cut-overs as taken back, or `relay verify` would report them as lost.
@@ -129,7 +129,7 @@ select k.key_hash, k.retry_at is null
 -- A stuck key has a copy of its first message's error, which may quote the payload.
 update relay.stuck_keys k
    set reason = 'its first message was erased'
- where k.sink = %(sink)s and k.key_hash = any(%(hashes)s::bigint[]) and md5(k.reason) = any(%(errors)s::text[])
+ where k.sink = %(sink)s and k.key_hash = any(%(hashes)s::bigint[]) and hashtextextended(k.reason, 0) = any(%(errors)s::bigint[])
    and k.destination is null and k.hold is null
 
 -- name: delete_keys

@@ -83,7 +83,7 @@ select format('sink "%s", days of its history that are overdue and not dropped: 
               'replay that uses it, look for history_upkeep_failed in the log, or start a relay', s.name, count(*), min(c.relname))
   from pg_inherits i
   join pg_class c on c.oid = i.inhrelid
-  join relay.sinks s on right(c.relname, 8) = left(md5(s.name), 8)
+  join relay.sinks s on right(c.relname, 8) = left(encode(sha256(convert_to(s.name, 'UTF8')), 'hex'), 8)
  where i.inhparent = 'relay.history_batches'::regclass and not ({admin/replication/is_prepared})
    and substring(c.relname from '^history_([0-9]{8})_')
        <= to_char((now() - s.history - interval '25 hours') at time zone 'UTC', 'YYYYMMDD')

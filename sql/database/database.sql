@@ -85,9 +85,10 @@ with relations as (
    union all
   select concat(t.oid, ':', t.xmin) from relations r join pg_trigger t on t.tgrelid = r.oid
    union all
-  select concat(p.proname, ':', p.oid, ':', md5(p.prosrc)) from pg_proc p where p.pronamespace = to_regnamespace('relay')
+  select concat(p.proname, ':', p.oid, ':', hashtextextended(p.prosrc, 0))
+    from pg_proc p where p.pronamespace = to_regnamespace('relay')
 )
-select md5(coalesce(string_agg(part, ',' order by part), '')) from parts
+select hashtextextended(coalesce(string_agg(part, ',' order by part), ''), 0)::text from parts
 
 -- name: brief_lock_wait
 -- For the rest of the transaction, wait 20 ms at most for a lock.

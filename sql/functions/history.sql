@@ -5,7 +5,7 @@
 -- have to be detached concurrently. Only its owner can do that, outside any function, and relays own no tables.
 create or replace function relay.history_table(sink text, day date) returns text
 language sql stable set search_path = pg_catalog, pg_temp
-return concat_ws('_', 'history', to_char(day, 'YYYYMMDD'), left(sink, 36), left(md5(sink), 8));
+return concat_ws('_', 'history', to_char(day, 'YYYYMMDD'), left(sink, 36), left(encode(sha256(convert_to(sink, 'UTF8')), 'hex'), 8));
 comment on function relay.history_table is 'Name of the table with one day of a sink''s history.';
 
 create or replace function relay.make_history_table(sink text, day date) returns text

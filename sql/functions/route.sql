@@ -203,11 +203,12 @@ comment on function relay.group_of is 'The fair_group of a message. Compiled wit
 -- digest in the comment on relay.route(), and the view relay.restored compares it with the current digest.
 create or replace function relay.routes_digest() returns text
 language sql stable set search_path = pg_catalog, pg_temp
-return md5(concat_ws(
+return encode(sha256(convert_to(concat_ws(
   ';', (select p.prosrc from pg_proc p where p.oid = 'relay.route()'::regprocedure),
   (select string_agg(concat_ws(',', r.kind, r.sink, r.lo, r.hi), ';' order by r.kind collate "C", r.sink collate "C", r.lo)
      from relay.routes r),
-  (select string_agg(concat_ws(',', s.name, s.shards, s.strict, s.fair_by), ';' order by s.name collate "C") from relay.sinks s)));
+  (select string_agg(concat_ws(',', s.name, s.shards, s.strict, s.fair_by), ';' order by s.name collate "C") from relay.sinks s)
+), getdatabaseencoding())), 'hex');
 comment on function relay.routes_digest is
   'A digest of the source of relay.route(), and of the routes and sinks from which it is generated.';
 

@@ -29,7 +29,7 @@ def test_a_writer_reaches_neither_history_nor_replays(world: World) -> None:
 
 
 def test_a_worker_gets_no_code_run_and_no_other_table_dropped(world: World) -> None:
-    own = f"{world.names['worker']}.history_20000101_a_0cc175b9"
+    own = f"{world.names['worker']}.history_20000101_a_ca978112"
     sink = "x\"'); create table public.owned (); --"
     world.owner.execute(MAKE_DAY, [sink])
     with world.connect("worker") as conn:
