@@ -120,10 +120,7 @@ def apply(
         _check_expressions(database, settings)
         if settings.adopt and (dry_run or not setup):
             warn_of_missing_steps(options, database)
-        _warn_of_new_adoptions(database, settings, changes)
-        _warn_of_connections(database, settings)
-        _warn_of_missing_units(changes, settings)
-        _warn_of_unknown_order(settings)
+        _warn_of_risks(database, settings, changes)
         losses = apply_admin.history_losses(database, changes)
         kept_sinks = [loss.sink for loss in losses if keep_history and loss.kept != 0]
         if kept_sinks:
@@ -236,6 +233,13 @@ def _check_other_services(database: Database, settings: Settings, changes: Diffe
             f"Warning: this file lacks the sinks {', '.join(removed_sinks)}. If they belong to another service, give "
             f'each file its own service = "NAME" before you apply it, and {SEE_SERVICES}'
         )
+
+
+def _warn_of_risks(database: Database, settings: Settings, changes: Difference) -> None:
+    _warn_of_new_adoptions(database, settings, changes)
+    _warn_of_connections(database, settings)
+    _warn_of_missing_units(changes, settings)
+    _warn_of_unknown_order(settings)
 
 
 def _warn_of_connections(database: Database, settings: Settings) -> None:

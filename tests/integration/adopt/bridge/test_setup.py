@@ -44,11 +44,8 @@ def test_every_missing_step_names_the_same_command_and_changes_no_table(new_team
 
 def test_the_file_of_a_migration_works_on_a_new_database_from_a_variable(new_team, config, redis_client):
     new_team.sql(JOBS + ADD_JOBS)
-    env = {
-        "OUTBOX_RELAY_TOML": config.replace('native_workers = "none"', "[cutover.jobs]\nauto_start = true").replace(
-            "\n", "\r\n"
-        )
-    }
+    text = config.replace('native_workers = "none"', "") + "[cutover.jobs]\nauto_start = true"
+    env = {"OUTBOX_RELAY_TOML": text.replace("\n", "\r\n")}
     new_team.relay("apply", "--setup", **env)
     _, worker = new_team.new_role("in role relay_worker")
     assert ("relay_head_start_jobs" in new_team.installed()[0], new_team.sql("table relay.cutovers")) == (True, [])
@@ -77,9 +74,10 @@ def test_a_locked_table_stops_no_other(team, config, redis_client):
             wait_until(lambda: len(jobs(redis_client)) == 20, timeout=60)
 
 
-def test_a_forgotten_done_gets_a_warning(team, config):
+def test_a_forgotten_done_is_refused(team, config):
     team.relay.configure(config.replace("done =", "# done ="))
-    assert team.relay.run("config", "check").stderr == Facts("deleted ... done")
+    done = team.relay.run("config", "check")
+    assert (done.returncode, done.stderr) == (2, Facts('done = "delete"'))
 
 
 @pytest.mark.parametrize("repair", ["alter table jobs rename args to arguments", "grant all on jobs to relay_worker"])
