@@ -31,7 +31,7 @@ def digest(adoption: AdoptionSettings) -> str:
     """Return a short text that differs for configurations that need different conditions."""
     options = adoption.options.model_dump(mode="json")
     settings = [adoption.adapter.table, adoption.queues, adoption.kinds, *(options[key] for key in CONDITION_SETTINGS)]
-    return hashlib.blake2b(json.dumps(settings).encode(), digest_size=4).hexdigest()
+    return hashlib.blake2b(json.dumps(settings).encode(), digest_size=4, usedforsecurity=False).hexdigest()
 
 
 def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:

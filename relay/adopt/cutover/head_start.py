@@ -122,7 +122,9 @@ def definition(conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: 
     trigger = names(adoption)["trigger"]
     # Triggers run in the order of their names, and the gate must be first.
     gate = f"relay_gate_{adoption.name}"
-    counter = f"relay.head_start_{hashlib.blake2b(adoption.name.encode(), digest_size=4).hexdigest()}"
+    counter = (
+        f"relay.head_start_{hashlib.blake2b(adoption.name.encode(), digest_size=4, usedforsecurity=False).hexdigest()}"
+    )
     values = {"adoption": adoption.name, "counter": counter, "jobs": JOBS_PER_TRANSACTION}
     text = SQL(statement(f"adopt/cutover/head_start/{name}")).format(
         jobs=Identifier(schema, table), returning=Identifier(f"relay_return_{adoption.name}"),

@@ -134,7 +134,7 @@ class MessageIds:
                 hasher = self._explicit_prefix.copy()
                 suffix = f", {_as_json(metadata.message_id)}]"
         else:
-            body_digest = hashlib.blake2b(job.body, digest_size=16).hexdigest()
+            body_digest = hashlib.blake2b(job.body, digest_size=16, usedforsecurity=False).hexdigest()
             hasher = self._derived_prefix.copy()
             suffix = f', {_as_json(job.id)}, {_as_json(job.kind)}, "{body_digest}", {_as_json(metadata.times)}]'
         hasher.update(suffix.encode())
