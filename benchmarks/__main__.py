@@ -8,6 +8,7 @@ NAMES = (
     "application",
     "insert",
     "releases",
+    "bridge_releases",
     "bridge",
     "kafka_codecs",
     "sizing",

@@ -90,11 +90,14 @@ def main():
         sink = {"type": "redis-stream", "url": redis_url, "order": "key"}
         if broker == "sidekiq":
             sink = {"type": "sidekiq", "url": redis_url, "naming": "PascalCase"}
+            sink |= {"queue": "default", "retry": True, "active_job": False}
         elif broker == "kafka":
             client = brokers.proxied_client if profile.broker_s else brokers.client
             sink = {"type": "kafka", "topic": brokers.new_topic(), "order": "key", "client": client}
         redis.client().flushall()
         adopt = {source: ADOPTIONS[source] | {"sink": "main", **settings}} if source in ADOPTIONS else {}
+        if release is TREE and adopt.get(source, {}).get("native_workers") == "none":
+            adopt[source]["takeover_wait"] = 0
         with deployed(postgres, {"main": sink}, profile, release, adopt, create_tables) as url, autocommit(url) as conn:
             found = measure(Run(url, conn, source, sink))
             assert not sql(url, "select from relay.dead"), "the sink has refused messages"

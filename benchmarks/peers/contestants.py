@@ -210,6 +210,7 @@ class Bridge(RelayToKafka):
 
     name, title = "bridge", "Outbox Relay from a bridged table to Kafka, in order"
     sink = truncate = "events"
+    own_options: tuple[str, ...] = ("--set", "takeover_wait=0")
 
     def set_up(self, relay: list[str | Path], brokers: Mapping[str, str]) -> None:
         self.conn.execute(self.servers.events_table)
@@ -218,7 +219,7 @@ class Bridge(RelayToKafka):
             *("--done", "set published_at = now()", "--send", f"topic = '{self.name}', key = aggregate_id"),
             *("--set", "sink.client.compression.type=${KAFKA_COMPRESSION}"),
         ]
-        run_quietly(*relay, "init", *answers, "--yes", RELAY_DATABASE_URL=self.url, **brokers)
+        run_quietly(*relay, "init", *answers, *self.own_options, "--yes", RELAY_DATABASE_URL=self.url, **brokers)
         self.insert = INSERT_EVENTS
 
     def start(self) -> None:
@@ -228,6 +229,7 @@ class Bridge(RelayToKafka):
 
 class ReleasedBridge(Bridge):
     name, title = "released-bridge", "an earlier release from a bridged table to Kafka, in order"
+    own_options = ()
 
     def start(self) -> None:
         self.python = install(self.servers.release).python

@@ -94,7 +94,8 @@ def test_kafkajs_reads_the_records_of_a_new_bridge(tmp_path, database_url, kafka
         conn.execute("insert into outbox values (1, %s, '45', %s)", [topic, payload])
     with project.start(consume) as consumer:
         printed(consumer, "listening")
-        project.run("rm relay.toml", f"relay init --table outbox --kafka {kafka.bootstrap} --yes", "relay run --drain")
+        init = f"relay init --table outbox --kafka {kafka.bootstrap} --yes --set takeover_wait=0"
+        project.run("rm relay.toml", init, "relay run --drain")
         printed(consumer, "order=45")
 
 

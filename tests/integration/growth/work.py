@@ -59,7 +59,8 @@ table = "events"
 sink = "rows"
 native_workers = "none"
 kind_is = "event"
-message_id = { sql = "id /* move in SQL */" }
+message_id = "id"
+takeover_wait = 0
 ahead = 100
 """
 EVENTS = "create table events (id uuid primary key default gen_random_uuid(), payload jsonb default '1')"
