@@ -17,13 +17,15 @@ from tests.servers.redis import run_redis
 
 TABLE = """
 create table events (id bigserial primary key, kind text not null default 'paid', key text, payload {} not null,
-                     created_at timestamptz not null default now(), sent_at timestamptz) with (autovacuum_enabled = off);
+                     created_at timestamptz not null default now(), sent_at timestamptz)
+  with (autovacuum_enabled = off);
 create index on events (id) where sent_at is null;
 create trigger relay_wake after insert on events execute function relay.wake_adoption()
 """
 ADD = """
 truncate events, relay.outbox;
-insert into events (key, payload) select n % 1000, ('{{"n": ' || n || ', "text": "{}"}}')::{} from generate_series(1, {}) n
+insert into events (key, payload)
+select n % 1000, ('{{"n": ' || n || ', "text": "{}"}}')::{} from generate_series(1, {}) n
 """
 LEFT = (
     "select from events where sent_at is null order by id desc limit 1",
