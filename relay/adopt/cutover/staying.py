@@ -15,7 +15,6 @@ from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.sql_parts import part
 from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.library import Library
-from relay.adopt.polling.reading import LenientText
 from relay.adopt.polling.skipped import SAMPLE, sampled, skipped_rows
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -121,9 +120,7 @@ def _opposite_condition(library: Library) -> dict[str, Composable]:
 def _read_due(conn: Connection[Any], adoption: AdoptionSettings, sample: Composable) -> DueJobs:
     query = SQL(statement("adopt/cutover/staying/due")).format(sample=sample)
     params = {**adoption.adapter.values(), **adoption.filters, "limit": SAMPLE, "copying": False}
-    cursor = conn.cursor()
-    cursor.adapters.register_loader("text", LenientText)
-    return dict(cursor.execute(query, params).fetchall())
+    return dict(conn.execute(query, params).fetchall())
 
 
 def _has_worker(database: Database, adoption: AdoptionSettings) -> bool:

@@ -25,7 +25,6 @@ from relay.adopt.libraries.ruby.base import RubyLibrary
 from relay.adopt.libraries.table import Table
 from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.library import Library
-from relay.adopt.polling.reading import LenientText
 from relay.adopt.polling.skipped import SAMPLE, Skipped, list_skipped, sampled
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -295,7 +294,6 @@ def _begin_and_check(conn: psycopg.Connection[Any], adoption: AdoptionSettings) 
 def read_counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[KindCount]:
     """Count the jobs by kind and queue. Call `table_checks.check` first."""
     cursor = conn.cursor(row_factory=dict_row)
-    cursor.adapters.register_loader("text", LenientText)
     query = SQL(statement("adopt/inventory/report/counts")).format(inventory=adoption.adapter.statement("inventory"))
     rows = cursor.execute(query, {**adoption.adapter.values(), **adoption.filters})
     # Jobs that have been deleted cannot be counted.

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import psycopg
+from psycopg import errors as pg
 from psycopg.sql import SQL, Composable
 
 from relay.adopt.jobs import Parsed, Untranslatable, parse
@@ -11,7 +12,6 @@ from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.fragments import AND, COMMA, TRUE, literal_array, part, raw
 from relay.adopt.libraries.custom_table.large_objects import has_large_objects
 from relay.adopt.library import identifier
-from relay.adopt.polling.reading import LenientText
 from relay.basics.statements import statement
 
 MIN_SAMPLE_ROWS: Final = 20
@@ -64,10 +64,7 @@ class Sample:
     def contents(self, column: Column) -> list[Parsed | Untranslatable]:
         """Return some values of a column, each parsed as JSON."""
         values = self._read("contents", column)
-        return [
-            parse(value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value))
-            for value in values
-        ]
+        return [parse(value.encode() if isinstance(value, str) else bytes(value)) for value in values]
 
     def has_large_objects(self, column: Column) -> bool:
         return has_large_objects(self._conn, self._table, column)
@@ -121,10 +118,8 @@ class Sample:
         query = SQL(statement(f"adopt/inventory/sample/{name}")).format(
             jobs=identifier(*self._table), column=column_sql, value=value, **parts
         )
-        cursor = self._conn.cursor()
-        cursor.adapters.register_loader("text", LenientText)
         try:
             with self._conn.transaction():
-                return [value for (value,) in cursor.execute(query, values)]
-        except psycopg.errors.InsufficientPrivilege:
+                return [value for (value,) in self._conn.execute(query, values)]
+        except pg.InsufficientPrivilege, pg.CharacterNotInRepertoire, pg.UntranslatableCharacter:
             return []

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import psycopg
-from psycopg.adapt import Buffer, Loader
 from psycopg.rows import tuple_row
 from psycopg.sql import SQL, Composable, Composed
 
@@ -23,13 +22,6 @@ class SkippedJob(NamedTuple):
     key: str | None = None
     remains: Job | None = None
     """The readable part of the job, if it was skipped only because of a missing body or invalid headers."""
-
-
-class LenientText(Loader):
-    """Loads text with invalid UTF-8 as surrogates. A database with the encoding SQL_ASCII stores any bytes."""
-
-    def load(self, data: Buffer) -> str:
-        return bytes(data).decode("utf-8", "surrogateescape")
 
 
 def with_byte_limit(
@@ -77,8 +69,6 @@ def read_rows(
 ) -> list[tuple[Any, ...]]:
     """Run a statement on the native table, with the adoption's parameters and those in `params`."""
     cursor = conn.cursor(row_factory=tuple_row)
-    if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
-        cursor.adapters.register_loader("text", LenientText)
     adoption_params = {
         "adoption": adoption.name,
         "head_start": adoption.head_start,
@@ -123,7 +113,7 @@ def job_of(row: Mapping[str, Any], body: bytes | str) -> Job | SkippedJob:
 def _build_job(values: Sequence[Any]) -> Job | SkippedJob:
     """Build a job as `job_of` does, from database values in the order of the fields of `Job`."""
     job_id, queue, kind, body, key, run_at, attempts, max_attempts, priority, headers_json, reserved = values
-    data = body.encode("utf-8", "surrogateescape") if isinstance(body, str) else bytes(body)
+    data = body.encode() if isinstance(body, str) else bytes(body)
     try:
         headers: Any = {} if headers_json in (None, "", "null") else parse_headers(headers_json)
     except ValueError, RecursionError:

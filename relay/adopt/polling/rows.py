@@ -58,8 +58,6 @@ def read_metadata(
 
     Call `table_checks.problems` first, which reads the table's columns.
     """
-    # An id that is not valid UTF-8 cannot be a parameter. The insert of its message is refused for the same reason.
-    ids = [job_id for job_id in ids if job_id.encode(errors="replace").decode() == job_id]
     if not ids:
         return {}
     library = adoption.adapter

@@ -19,7 +19,7 @@ from psycopg.sql import SQL, Composable
 from relay.adopt.jobs import Job
 from relay.adopt.polling.conversion import content_of, message_headers
 from relay.adopt.polling.limits import SinkLimits
-from relay.adopt.polling.reading import LenientText, SkippedJob, job_of, size_problem
+from relay.adopt.polling.reading import SkippedJob, job_of, size_problem
 from relay.adopt.polling.rows import RowMetadata, read_metadata
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -74,7 +74,6 @@ def sampled(
     bounds = {"limit": limit, "bytes": SAMPLE_BYTES if limit else sys.maxsize, "copying": False}
     query = SQL(statement("adopt/inventory/report/sample")).format(sample=library.statement("sample", **overrides))
     with conn.cursor("sample", row_factory=dict_row) as cursor:
-        cursor.adapters.register_loader("text", LenientText)
         cursor.execute(query, {**library.values(), **adoption.filters, **bounds})
         while page := cursor.fetchmany(PAGE):
             yield page
@@ -105,7 +104,6 @@ def list_skipped(
 
     if library.has("skipped"):
         cursor = conn.cursor(row_factory=dict_row)
-        cursor.adapters.register_loader("text", LenientText)
         for row in cursor.execute(library.statement("skipped"), {**library.values(), **adoption.filters}):
             count(row["kind"], row["reason"], row["jobs"], str(row["example"]), 0)
     for row, reason in skipped_rows(conn, adoption, sink, pages):

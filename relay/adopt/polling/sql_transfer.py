@@ -96,9 +96,6 @@ class SqlTransfer(TableTransfer):
         # In another encoding, only reading a row shows whether the relay could read its message.
         return sql.is_utf8 and not has_numbers_as_ids
 
-    def _finishes_separately(self) -> bool:
-        return self._table.has_side_effects or not self._is_possible()
-
     def _move_in_sql(self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode) -> Batch | None:
         """Move a batch. Return None, without having written anything, if it has an unusual row."""
         try:
@@ -147,7 +144,7 @@ class SqlTransfer(TableTransfer):
 
     def _move_statement(self, above_floor: Composable) -> Composed:
         sql = self._table.sql
-        finishes = not self._finishes_separately()
+        finishes = not self._table.has_side_effects
         has_text_headers = sql.options.headers is not None and sql.types[sql.options.headers] not in JSON_TYPES
         return _sql(
             "move",

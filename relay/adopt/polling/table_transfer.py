@@ -104,6 +104,10 @@ class TableTransfer(Transfer):
     def _sample(self) -> Composed:
         return super()._sample() if self.adoption.scheduled == "now" else self._table.due_sample()
 
+    def _spares_partitions(self) -> bool:
+        # Without triggers, the statement of the SQL path locks every partition anyway.
+        return self._table.has_side_effects
+
     def _overrides(self) -> Mapping[str, Composable]:
         return {"among_ids": self._table.among_locked_ids(part("ids"))}
 

@@ -231,8 +231,7 @@ class Transfer:
 
     def _new_lock_script(self, conn: psycopg.Connection[Any]) -> bytes:
         adapter = self.adoption.adapter
-        # Such statements lock only the partitions of their jobs. Locking all would make rows wait for work on old ones.
-        if self._finishes_separately() and is_partitioned_by_id(conn, adapter):
+        if self._spares_partitions() and is_partitioned_by_id(conn, adapter):
             return write_lock_script(conn, adapter, [], {}, tables=[adapter.table])
         writes = [adapter.statement(name, **self._overrides()) for name in adapter.finishing()]
         return write_lock_script(conn, adapter, writes, {"ids": []})
@@ -241,8 +240,8 @@ class Transfer:
         """Return the statement that reads the jobs for `has_jobs`."""
         return self.adoption.adapter.statement("sample")
 
-    def _finishes_separately(self) -> bool:
-        """Return whether jobs are usually finished by statements of their own, whose planner knows the jobs' ids."""
+    def _spares_partitions(self) -> bool:
+        """Return whether a poll may lock only the partitions of its jobs, so that work on old ones delays no row."""
         return True
 
     def _take(

@@ -63,18 +63,26 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
 
 
 def tie_position(definition: Definition, options: TableOptions) -> int | None:
-    """Return the number of sort keys after which the order of writing must break ties; None if no two rows tie.
+    """Return the number of sort keys after which the order of writing breaks ties; None if it need not.
 
-    An id that is no number may be random, so it comes later, unless it is the first sort key.
+    Only ties of a time are broken, because a poll must sort all the rows that tie. An id that is no number may be
+    random, so it comes after the order of writing.
     """
     sort_keys = list(options.sorting)
-    for position, source in enumerate(sort_keys):
-        if not definition.is_unique([key for key in sort_keys[: position + 1] if isinstance(key, str)]):
-            continue
-        is_random = isinstance(source, str) and definition.columns[source].type in _RANDOM_TYPES
-        is_tie_breaker = any(key != options.key for key in sort_keys[:position])
-        return position if is_random and is_tie_breaker else None
-    return len(sort_keys)
+    last_column = definition.columns.get(str(sort_keys[-1]))
+    if last_column and last_column.name in options.id_parts and last_column.type in _RANDOM_TYPES:
+        sort_keys.pop()
+    if not sort_keys or definition.is_unique([key for key in sort_keys if isinstance(key, str)]):
+        return None
+    return len(sort_keys) if _is_time(definition, options, sort_keys[-1]) else None
+
+
+def _is_time(definition: Definition, options: TableOptions, source: Source) -> bool:
+    times = (options.run_at, options.created_at, _creation_time(definition, options))
+    if source in times or any(source in columns_of(time) for time in times):
+        return True
+    column = definition.columns.get(str(source))
+    return column is not None and column.type.startswith("timestamp")
 
 
 def unordered_key_warning(options: TableOptions, sink: str) -> str | None:

@@ -280,7 +280,7 @@ def test_accepting_one_field_hides_no_other(team):
 
 
 def test_rows_are_collected_while_a_poller_deletes_them(team):
-    team.configure(without="(?m)^(done|empty) = .*")
+    team.configure(adoption='done = "delete"', without="(?m)^(done = {|empty =).*")
     team.sql("create sequence numbers")
     process = team.relay.start("compare", "outbox", "--rows", "30", "--wait", "60s", "--json")
 

@@ -1,6 +1,5 @@
 """What a mover reads and counts, the rows that it must not miss, and the checks of a polled table."""
 
-import hashlib
 import json
 import re
 import tomllib
@@ -428,19 +427,13 @@ def test_a_large_batch_is_compressed_with_lz4_if_the_server_has_it(outbox, start
     assert stored == [("lz4" if "lz4" in methods else "pglz", 200_002)] * 3
 
 
-@pytest.mark.parametrize("own_id", [None, "id"])
-def test_message_ids_are_those_of_earlier_releases(outbox, start, own_id):
-    kind, time = 'é"\\\n😀', "2026-01-02 03:04:05+00"
-    outbox.sql(
-        "insert into events (kind, run_at, created_at) select %s, %s, null from generate_series(1, 64)", kind, time
-    )
-    drain(start(message_id=own_id))
-    body = hashlib.blake2b(b"1", digest_size=16).hexdigest()
+def test_an_own_id_that_is_no_uuid_is_hashed_as_in_earlier_releases(outbox, start):
+    outbox.sql(WRITE, 64)
+    drain(start(message_id="id"))
     for database, row, got in outbox.sql(
         "select current_catalog, headers ->> 'native_id', message_id from relay.outbox"
     ):
-        parts = ["public", "events", row] if own_id else ["table", "public", "events", row, kind, body, f",,{time}"]
-        assert got == uuid5(NAMESPACE, json.dumps([database, *parts]))
+        assert got == uuid5(NAMESPACE, json.dumps([database, "public", "events", row]))
     assert outbox.count() == 64
 
 
@@ -553,7 +546,7 @@ def test_a_large_object_that_is_not_read_stops_the_adoption_and_names_the_guide(
     shop.app.execute("insert into jobs (payload) values (lo_from_bytea(0, '[1]'))")
     adoption = f'[adopt.jobs]\nlibrary = "table"\ntable = "jobs"\nsink = "main"\nkind_is = "a"\nbody = {body}'
     shop.owner("apply")
-    shop.owner.configure(SINK + adoption)
+    shop.owner.configure(f'{SINK}{adoption}\ndone = "delete"')
     done = shop.relay.run("run", "--drain")
     assert (done.returncode, "#large-objects" in done.stderr, shop.value("select count(*) from jobs")) == (1, True, 1)
 

@@ -146,7 +146,7 @@ def test_an_infinite_time_does_not_stop_the_setup(outbox, tmp_path):
 
 @pytest.mark.parametrize(("encoding", "byte"), [("SQL_ASCII", b"\xe9"), ("WIN1252", b"\x81")])
 @pytest.mark.parametrize("column", ["id", "kind", "key", "payload", "headers"])
-def test_a_byte_that_is_not_text_keeps_only_its_row(postgres, start, encoding, byte, column):
+def test_a_byte_that_is_not_text_keeps_only_its_row(postgres, start, tmp_path, encoding, byte, column):
     with (
         database(postgres, encoding) as url,
         psycopg.connect(url, autocommit=True, client_encoding="SQL_ASCII") as conn,
@@ -155,6 +155,11 @@ def test_a_byte_that_is_not_text_keeps_only_its_row(postgres, start, encoding, b
         conn.execute(TABLE.replace("id bigserial", "id text").replace("json", "text"))
         conn.execute("insert into events (id) values ('a'), ('b'), ('c')")
         conn.execute(b"update events set %b = '{\"b\": \"%b\"}' where id = 'b'" % (column.encode(), byte))
+        relay = Command(url, tmp_path)
+        relay.configure('[sinks.main]\ntype = "memory"\n')
+        options = ("--table=events", "--sink=main", "--dry-run", "--where=sent_at is null", "--done=sent_at = now()")
+        shown = relay.run("init", *options, "--send=kind = kind, key = key, body = payload", "--accept=rows,message")
+        assert "cannot be computed for it" in shown.stderr
         mover = start(url)
         with capture_logs() as lines:
             wait_until(lambda: mover.run_round() and mover.moved == 2, interval=0)
