@@ -1,4 +1,4 @@
-"""A condition selects the same rows in the relay, which connects in UTC, as in the poller."""
+"""A condition selects the same rows in the relay as in the poller."""
 
 import os
 import random
@@ -62,45 +62,46 @@ def test_a_terminal_takes_only_a_typed_zone(team, sidekiq, redis_client):
     create(team)
     terminal = team.dialogue(*sidekiq)
     assert terminal.answer("finished_at is null and now() >= run_at") == Facts(f"{NEW_YORK} ... Rails")
-    assert terminal.answer("y") == Facts("Rails")
+    assert terminal.answer("y") == Facts("needs the name of a zone")
     assert terminal.answer("America/Gotham") == Facts("Gotham")
     terminal.answer(NEW_YORK, "y", "y", "y", "n", "y")
     assert sent_of_two(team, redis_client, NEW_YORK) == [-2]
 
 
-def test_a_script_on_a_database_in_utc_needs_no_zone(team, sidekiq, redis_client):
+@pytest.mark.parametrize("condition", SPELLINGS)
+def test_a_script_must_state_the_zone_even_if_the_database_is_in_utc(team, sidekiq, redis_client, condition):
     create(team, "UTC")
-    code, document = team.init(*sidekiq, "--where=finished_at is null and now() >= run_at")
-    assert (code, Facts("now() >= run_at ... UTC") in document["warnings"]) == (0, True)
-    assert (team.settings()["where"], sent_of_two(team, redis_client, "UTC")) == ("now() >= run_at", [-2])
+    options = (*sidekiq, f"--where=finished_at is null and {condition}", "--accept=rows,done,message")
+    code, document = team.init(*options)
+    assert (code, list(document["questions"]), team.file.exists()) == (2, ["time_zone"], False)
+    assert team.init(*options, "--set=time_zone=UTC")[0] == 0
+    assert sent_of_two(team, redis_client, "UTC") == [-2]
 
 
 @pytest.mark.parametrize("privilege", ["select", "update (finished_at)", "delete"])
-def test_the_zone_of_a_role_that_could_poll_is_a_reason_to_ask(team, sidekiq, privilege):
+def test_the_question_names_the_zone_of_a_role_that_could_poll(team, sidekiq, privilege):
     create(team, "UTC")
     role = team.new_role()[0]
     team.sql(f"alter role {role} in database {team.conn.info.dbname} set timezone = 'Asia/Tokyo'")
     team.sql(f"grant {privilege} on jobs to {role}")
     document = team.init(*sidekiq, "--where=finished_at is null and now() >= run_at")[1]
-    assert document["questions"] == ({} if privilege == "select" else {"time_zone": Facts("Asia/Tokyo")})
+    assert ("Asia/Tokyo" in document["questions"]["time_zone"]) == (privilege != "select")
 
 
-@pytest.mark.parametrize(("zone", "direction"), [("+02:00", "west"), ("UTC-3", "east"), ("+00:00", None)])
-def test_an_offset_gets_a_warning_about_its_sign(team, sidekiq, zone, direction):
+@pytest.mark.parametrize("zone", ["+02:00", "UTC-3"])
+def test_an_offset_is_refused(team, sidekiq, zone):
+    """PostgreSQL reads its sign in the opposite way to ISO 8601."""
     create(team)
-    ((is_west,),) = team.sql(f"select now() at time zone '{zone}' < now() at time zone 'utc'")
-    warnings = team.init(*sidekiq, f"--set=time_zone={zone}")[1]["warnings"]
-    expected = [Facts(f"{direction} of UTC")] if direction else []
-    assert ([text for text in warnings if " of UTC" in text], is_west) == (expected, direction == "west")
+    assert team.init(*sidekiq, f"--set=time_zone={zone}")[1]["error"]["message"] == Facts("time_zone ... name")
 
 
 @pytest.mark.parametrize("zone", ["UTC", NEW_YORK])
-def test_new_rows_show_the_zone(team, sidekiq, redis_client, zone):
+def test_the_question_names_the_zone_that_new_rows_show(team, sidekiq, zone):
     create(team, further_columns=", add created_at timestamp")
     time = f"now() at time zone '{zone}'"
     team.sql(f"insert into jobs values (0, 'Note', '[0]', {time}, now(), {time})")
-    assert team.init(*sidekiq, "--where=finished_at is null and now() >= run_at")[0] == 0
-    assert sent_of_two(team, redis_client, zone) == [-2]
+    questions = team.init(*sidekiq, "--where=finished_at is null and now() >= run_at")[1]["questions"]
+    assert questions == {"time_zone": Facts(f"rows suggest {zone}")}
 
 
 def test_a_comparison_beside_a_state_gets_the_zone(team, sidekiq, redis_client):
@@ -110,11 +111,12 @@ def test_a_comparison_beside_a_state_gets_the_zone(team, sidekiq, redis_client):
     assert sent_of_two(team, redis_client, NEW_YORK) == [-2]
 
 
-def test_a_time_in_another_table_gets_a_warning(team, sidekiq):
-    team.sql(f"{JOBS} create table pauses (ends_at timestamp)")
+def test_a_time_in_another_table_needs_the_zone_too(team, sidekiq):
+    team.sql(f"{JOBS} create table pauses (ends_at timestamp); {ADD_JOBS}")
+    team.sql(f"insert into pauses values (now() at time zone '{NEW_YORK}' + interval '1 h')")
     where = "--where=finished_at is null and not exists (select from public.pauses where ends_at > now())"
-    document = team.init(*sidekiq, where, f"--set=time_zone={NEW_YORK}")[1]
-    assert Facts(f"ends_at ... UTC ... {NEW_YORK}") in document["warnings"]
+    assert list(team.init(*sidekiq, where)[1]["questions"]) == ["time_zone"]
+    assert team.init(*sidekiq, where, f"--set=time_zone={NEW_YORK}")[1]["due"] == 0
 
 
 def test_a_zone_in_one_comparison_does_not_stand_for_the_others(team, sidekiq):
@@ -123,29 +125,26 @@ def test_a_zone_in_one_comparison_does_not_stand_for_the_others(team, sidekiq):
     options = (*sidekiq, f"--where={condition}", "--done=delete")
     assert list(team.init(*options)[1]["questions"]) == ["time_zone"]
     rows = team.init(*options, f"--set=time_zone={NEW_YORK}")[1]["facts"]["rows"]
-    assert rows == Facts(f"run_at <= now() at time zone 'utc' ... locked_at ... {NEW_YORK}")
+    assert (rows, team.settings()["time_zone"]) == (Facts("run_at <= now() at time zone 'utc' ... locked_at"), NEW_YORK)
 
 
 @pytest.mark.parametrize(
-    "condition",
-    [
-        "public.is_due(run_at)",
-        "to_char(now(), 'TZ') = job_class or to_char(now(), 'OF') = '+00'",
-    ],
+    "condition", ["public.is_due(run_at)", "to_char(run_at, 'YYYYMMDDHH24') <= to_char(now(), 'YYYYMMDDHH24')"]
 )
-def test_a_meaning_that_cannot_be_kept_is_refused_even_without_rows(team, sidekiq, condition):
+def test_a_condition_is_written_as_it_is_and_runs_in_the_zone(team, sidekiq, redis_client, condition):
     create(team)
     team.sql("create function is_due(timestamp) returns boolean language sql stable as 'select $1 <= now()'")
-    code, document = team.init(*sidekiq, f"--where={condition}", "--done=delete", f"--set=time_zone={NEW_YORK}")
-    assert (code, document["error"]["message"], team.file.exists()) == (1, Facts(f"UTC ... {NEW_YORK}"), False)
+    options = (*sidekiq, f"--where={condition}", "--done=delete", "--accept=at")
+    assert list(team.init(*options)[1]["questions"]) == ["time_zone"]
+    assert team.init(*options, f"--set=time_zone={NEW_YORK}")[0] == 0
+    assert (team.settings()["where"], sent_of_two(team, redis_client, NEW_YORK)) == (condition, [-2])
 
 
 @pytest.mark.parametrize(("cast", "is_local"), [("timestamp", True), ("timestamptz", False)])
-def test_a_time_in_a_payload_gets_the_zone_only_if_its_cast_drops_the_offset(team, sidekiq, cast, is_local):
+def test_a_time_in_a_payload_needs_the_zone_only_if_its_cast_drops_the_offset(team, sidekiq, cast, is_local):
     create(team)
     where = f"--where=finished_at is null and (args ->> 'at')::{cast} <= now()"
-    assert team.init(*sidekiq, where, f"--set=time_zone={NEW_YORK}")[0] == 0
-    assert (NEW_YORK in team.settings()["where"]) == is_local
+    assert ("time_zone" in team.init(*sidekiq, where)[1]["questions"]) == is_local
 
 
 def test_a_constant_that_marks_unsent_rows_is_read_in_the_pollers_zone(team, sidekiq):
@@ -172,24 +171,18 @@ def test_the_times_that_the_relay_writes_get_the_zone_that_the_rows_show(team, s
     create(team, further_columns=", alter finished_at type timestamp, add seen_at timestamp, add created_at timestamp")
     time = f"now() at time zone '{NEW_YORK}'"
     team.sql(f"insert into jobs (job_class, args, run_at, created_at) values ('Note', '[]', {time}, {time})")
-    team.init(*sidekiq, "--done=finished_at = now(), seen_at = now() + interval '1 min'", "--accept=rows,message")
+    team.init(*sidekiq, "--done=finished_at = now(), seen_at = now() + interval '1 min'", "--accept=time_zone,message")
     team.relay("run", "--drain")
     assert team.sql("select seen_at - finished_at = '1 min' from jobs") == [(True,)]
 
 
-def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sidekiq):
+def test_a_file_without_the_zone_gets_the_question(team, sidekiq):
     create(team)
-    where = "--where=finished_at is null and now() >= run_at"
-    team.init(*sidekiq, where, "--set=time_zone=UTC")
-    team.relay.configure(team.file.read_text().replace('time_zone = "UTC"', f'time_zone = "{NEW_YORK}"'))
-    code, document = team.init(where, "--send=queue = 'mail'")
-    assert (code, team.settings()["where"]) == (0, "now() >= run_at")
-    warning = Facts(f"now() >= run_at ... UTC ... {NEW_YORK}")
-    assert (warning in document["warnings"], team.findings()["adoption_time_condition"]["what"]) == (True, warning)
-    written = team.file.read_text()
-    assert (team.init(where, f"--set=time_zone={NEW_YORK}")[0], team.file.read_text()) == (0, written)
-    team.init(f"--where=finished_at is null and now() at time zone '{NEW_YORK}' >= run_at")
-    assert "adoption_time_condition" not in team.findings()
+    team.init(*sidekiq, "--where=finished_at is null and now() >= run_at", "--set=time_zone=UTC")
+    team.relay.configure(team.file.read_text().replace('time_zone = "UTC"', ""))
+    assert team.findings()["adoption_unfit"]["what"] == Facts('now() >= run_at ... time_zone = "UTC"')
+    assert list(team.init()[1]["questions"]) == ["time_zone"]
+    assert (team.init(f"--set=time_zone={NEW_YORK}")[0], team.settings()["time_zone"]) == (0, NEW_YORK)
 
 
 def test_a_repeated_answer_keeps_the_due_time_of_an_existing_file(team, sidekiq):
@@ -201,27 +194,14 @@ def test_a_repeated_answer_keeps_the_due_time_of_an_existing_file(team, sidekiq)
     assert (team.init(where, f"--set=time_zone={NEW_YORK}")[0], team.file.read_text()) == (0, written)
 
 
-@pytest.mark.parametrize("new_term", ["now() >= run_at and id <> 7", "now() - interval '1 min' >= run_at"])
-def test_an_accepted_condition_stays_in_utc_through_a_change(team, sidekiq, redis_client, new_term):
-    create(team, "Asia/Tokyo", ", alter run_at set default now()")
-    where = "--where=finished_at is null and {}"
-    warning = Facts("run_at ... UTC ... Asia/Tokyo ... early")
-    code, document = team.init(*sidekiq, where.format("now() >= run_at"), "--accept=rows,done,message")
-    assert (code, warning in document["warnings"]) == (0, True)
-    code, document = team.init(where.format(new_term))
-    assert (code, warning in document["warnings"], sent_of_two(team, redis_client, "UTC")) == (0, True, [-2])
-
-
 @pytest.mark.parametrize("comparison", ["created_at < now() - interval '1 min'", "later <= now()"])
-@pytest.mark.parametrize("first_term", ["true", "now() >= later"])
-def test_a_zone_that_a_file_has_only_from_the_database_is_no_answer(team, sidekiq, first_term, comparison):
+def test_a_zone_that_a_file_has_only_from_the_database_is_no_answer(team, sidekiq, comparison):
     create(team, further_columns=", add created_at timestamp default now(), add later timestamp not null")
     team.sql("alter table jobs drop run_at")
-    assert team.init(*sidekiq, f"--where=finished_at is null and {first_term}", "--accept=rows,message")[0] == 0
+    assert team.init(*sidekiq, "--where=finished_at is null", "--accept=rows,message")[0] == 0
     assert team.settings()["time_zone"] == NEW_YORK
     where = f"--where=finished_at is null and {comparison}"
-    stays_in_utc = "later" in first_term and "later" not in comparison
-    assert list(team.init(where, "--dry-run")[1]["questions"]) == ([] if stays_in_utc else ["time_zone"])
+    assert list(team.init(where, "--dry-run")[1]["questions"]) == ["time_zone"]
     assert team.init(where, "--set=time_zone=UTC")[0] == 0
 
 
@@ -236,7 +216,7 @@ def test_a_confirmed_zone_holds_for_a_later_condition(team, sidekiq, redis_clien
 def test_a_new_zone_warns_of_sql_with_the_former_one(team, sidekiq, redis_client):
     create(team, "Asia/Tokyo")
     where = "--where=finished_at is null and now() >= run_at"
-    team.init(*sidekiq, where, "--set=time_zone=Asia/Tokyo")
+    team.init(*sidekiq, where.replace("now()", "now() at time zone 'Asia/Tokyo'"), "--set=time_zone=Asia/Tokyo")
     assert Facts("still ... Asia/Tokyo") in team.init("--set=time_zone=UTC")[1]["warnings"]
     team.init(where)
     assert sent_of_two(team, redis_client, "UTC") == [-2]
@@ -319,7 +299,9 @@ def test_a_time_from_a_log_is_refused(team, sidekiq, comparison, is_refused):
     earlier_times = {"last_week": now.date() - timedelta(days=7), "old_seconds": seconds - 60 * 86_400}
     numbers = {"seconds": seconds | 1, "round_number": round(seconds, -6)}
     condition = comparison.format(now=now, yesterday=yesterday, **numbers, **earlier_times)
-    document = team.init(*sidekiq, f"--where=finished_at is null and {condition}", "--accept=message")[1]
+    document = team.init(
+        *sidekiq, f"--where=finished_at is null and {condition}", "--set=time_zone=UTC", "--accept=message"
+    )[1]
     assert (list(document["problems"]), team.file.exists()) == (["fixed_time"] * is_refused, not is_refused)
 
 
@@ -341,7 +323,7 @@ def test_a_logged_time_that_later_rows_meet_gets_a_warning(team, sidekiq):
 )
 def test_a_condition_that_looks_ahead_gets_a_question_about_the_delay(team, sidekiq, comparison, is_asked):
     create(team, "UTC")
-    code, document = team.init(*sidekiq, f"--where=finished_at is null and {comparison}")
+    code, document = team.init(*sidekiq, f"--where=finished_at is null and {comparison}", "--set=time_zone=UTC")
     assert (code, Facts("before ... at = run_at") in document["warnings"]) == (0, is_asked)
 
 
@@ -408,7 +390,8 @@ def test_no_constraint_of_the_tables_owner_runs(team, sidekiq):
                  alter domain stamp add check (public.trap(value)) not valid;
                  alter table jobs add check (public.trap(tries)) not valid""")
     where = "--where=seen_at is null or seen_at > now() + interval '1 day'"
-    assert team.init(*sidekiq, where, "--done=seen_at = now() at time zone 'utc', tries = tries + 1")[0] == 0
+    done = "--done=seen_at = now() at time zone 'utc', tries = tries + 1"
+    assert team.init(*sidekiq, where, done, "--set=time_zone=UTC")[0] == 0
 
 
 @with_extensions
@@ -466,7 +449,7 @@ def test_generated_conditions_select_what_postgresql_selects_for_the_poller(team
     team.sql(f"""alter database {team.conn.info.dbname} set timezone = '{zone}'; set timezone = '{zone}';
                  create table jobs (id serial primary key, job_class text default 'Note', args jsonb default '[]',
                                     status text, tries int, local_at timestamp, zoned_at timestamptz)""")
-    team.init(*sidekiq, "--where=true", "--done=delete", "--accept=message")
+    team.init(*sidekiq, "--where=true", "--done=delete", "--accept=message", "--set=takeover_wait=0")
     monkeypatch.setenv("RELAY_DATABASE_URL", team.url)
     generator, file = random.Random(zone), ConfigFile(team.file, None, overwrite=False)
     with closing(Database(team.url)) as database:
