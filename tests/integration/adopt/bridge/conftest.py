@@ -46,6 +46,11 @@ create function harness.take() returns trigger language plpgsql as 'begin new.is
 create trigger take before insert on relay.source_tables for each row execute function harness.take()
 """
 """Unlike `takeover_wait`, this leaves the files that `relay init` writes as a user would get them."""
+JOB_OPTIONS = "queue = 'default', retry = true, active_job = false"
+"""The answer that states the options which a bridge to Sidekiq needs."""
+SINK_OPTIONS = ("--set=sink.queue={header.queue:default}", "--set=sink.retry=true", "--set=sink.active_job=false")
+"""The same as settings, which leave a table's own columns in force, and the third fact to be confirmed."""
+SINK_LINES = 'queue = "{header.queue:default}"\nretry = true\nactive_job = false\n'
 INSTALLED = (["relay_wake"], [True])
 
 
@@ -145,12 +150,12 @@ def notes(real_sidekiq):
 
 @pytest.fixture
 def sidekiq(redis_url, redis_client):
-    return "--sidekiq", redis_url
+    return "--sidekiq", redis_url, *SINK_OPTIONS
 
 
 @pytest.fixture
 def config(redis_url, redis_client):
-    return f'[sinks.jobs]\ntype = "sidekiq"\nurl = "{redis_url}"\n{ADOPTION.format("jobs")}'
+    return f'[sinks.jobs]\ntype = "sidekiq"\nurl = "{redis_url}"\n{SINK_LINES}{ADOPTION.format("jobs")}'
 
 
 @pytest.fixture
@@ -171,7 +176,7 @@ def container(team, volume, redis_url, redis_client):
     team.sql(JOBS + ADD_JOBS)
 
     def run(command, **variables):
-        variables = {"TABLE": "jobs", "SIDEKIQ": redis_url, **variables}
+        variables = {"TABLE": "jobs", "SIDEKIQ": redis_url, "SEND": JOB_OPTIONS, **variables}
         env = {f"OUTBOX_RELAY_{name}": value for name, value in variables.items()}
         return team.relay.run(*command.split(), RELAY_CONFIG=f'"{volume}/relay.toml"', **env)
 
