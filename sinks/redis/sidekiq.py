@@ -69,11 +69,22 @@ class SidekiqOptions(NamingOptions, RedisOptions):
 
     A `retry` in the message's header `sidekiq` overrides it. So does a moved job's own limit, unless this is false.
     """
+    enqueuer: str | None = Field(default=None, min_length=1)
+    """The class of a job that enqueues each message through its own class, whose options then apply.
+
+    Its arguments are the name of that class, and the array of the message's arguments. It runs in the sink's `queue`,
+    and always has 25 retries.
+    """
     schedule: Literal["relay", "sidekiq"] = "relay"
     """The place where a job waits for its `run_at`: the outbox, or Sidekiq's own schedule, where its Web UI shows
     it."""
     name_separator: str = "::"
     """The namespace separator for `naming`. It replaces the dots, slashes, backslashes and colons in a kind."""
+
+    def ignored_keys(self) -> dict[str, str]:
+        keys = self.model_fields_set & {"retry", "active_job"} if self.enqueuer else ()
+        warning = "this has no effect with an enqueuer, because each job's class decides"
+        return {**super().ignored_keys(), **dict.fromkeys(sorted(keys), warning)}
 
 
 class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked, Previewed, Rendered):
@@ -225,13 +236,14 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
         # A delivered message has left the outbox, so only Sidekiq still knows of it.
         pages = self._read_optional(*(("ZRANGE", self._key(name), -SAMPLE_JOBS, -1) for name in ("retry", "dead")))
         jobs = [job for page in pages for job in page or ()]
-        classes = {str(_field(job, "wrapped") or _field(job, "class")) for job in jobs if _is_name_error(job)}
+        enqueuer = self.config.options.enqueuer
+        classes = {_class_names(job, enqueuer)[-1] for job in jobs if _is_name_error(job)}
         if names := sorted(name for name in classes if not is_ruby_class(name)):
             yield NOT_A_CLASS.found(f"Sidekiq has jobs that failed because they name no Ruby class: {listed(names)}")
         day_ago = time.time() - 86_400
         retrying_jobs = pages[0] or ()
         dead_jobs = [job for job in pages[1] or () if (_time_field(job, "failed_at") or 0) > day_ago]
-        class_errors = {_unknown_class(job) for job in (*retrying_jobs, *dead_jobs)}
+        class_errors = {_unknown_class(job, enqueuer) for job in (*retrying_jobs, *dead_jobs)}
         if errors := sorted(filter(None, class_errors)):
             yield UNKNOWN_CLASS.found(f"jobs fail because Sidekiq lacks their class: {listed(errors)}")
 
@@ -281,14 +293,19 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
 
     def preview(self, message: Message) -> Preview:
         job = read_headers(self._encode_job(message))
-        arguments = digits_kept(job["args"]).encode()
+        name = job.get("wrapped") or job["class"]
+        arguments = job["args"]
+        if job["class"] == self.config.options.enqueuer:
+            name, arguments = arguments
         retry = {"retry": job.pop("retry")}
         other_attributes = {name: value for name, value in job.items() if name not in RESERVED_ATTRIBUTES}
-        return Preview(job.get("wrapped") or job["class"], arguments, other_attributes, retry)
+        return Preview(name, digits_kept(arguments).encode(), other_attributes, retry)
 
     def _writer(self, claimed_us: int) -> JobWriter:
         options = self.config.options
-        return JobWriter(claimed_us, options.retry, active_job=options.active_job, name_of=options.name_of)
+        return JobWriter(
+            claimed_us, options.retry, active_job=options.active_job, name_of=options.name_of, enqueuer=options.enqueuer
+        )
 
     def _lpush(self, queue: str) -> Command:
         if not is_queue_name(queue):
@@ -315,14 +332,24 @@ def _is_from_relay(job: bytes) -> bool:
     return [field for field in json.loads(job) if field in ("jid", "args")] == ["jid", "args"]
 
 
-def _unknown_class(job: bytes) -> str | None:
-    """Return the class and the error's type of a relay's job that has failed because that class does not exist."""
-    if not _is_name_error(job):
-        return None
+def _class_names(job: bytes, enqueuer: str | None) -> list[str]:
+    """Return a job's class. For an enqueuer, the class that it calls follows."""
     name = str(_field(job, "wrapped") or _field(job, "class"))
+    arguments = _field(job, "args")
+    if name == enqueuer and isinstance(arguments, list) and arguments:
+        return [name, str(arguments[0])]
+    return [name]
+
+
+def _unknown_class(job: bytes, enqueuer: str | None) -> str | None:
+    """Return the class and the error's type of a relay's job that has failed because that class does not exist."""
+    if not (_is_name_error(job) and _is_from_relay(job)):
+        return None
     constant = re.search(r"(?:uninitialized constant |class `)([\w:]+)", str(_field(job, "error_message")))
-    is_missing = constant is not None and f"{name}::".startswith(f"{constant[1]}::")
-    return f"{name} ({_field(job, 'error_class')})" if _is_from_relay(job) and is_missing else None
+    for name in _class_names(job, enqueuer):
+        if constant and f"{name}::".startswith(f"{constant[1]}::"):
+            return f"{name} ({_field(job, 'error_class')})"
+    return None
 
 
 def _active_job_data(job: bytes) -> Any:

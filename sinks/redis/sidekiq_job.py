@@ -29,6 +29,9 @@ with `active_job`.
 KIND: Final = "outbox_kind"
 """The job attribute with the message's kind, if the class has another name."""
 
+_CLASS_ATTRIBUTES: Final = frozenset({"wrapped", "retry", "retry_for", "retry_count", "retries_used", "dead"})
+"""The job attributes that an enqueuer does not get."""
+
 EXPECTED_QUEUE: Final = "a queue's name: a text without control characters"
 _QUEUE_NAME: Final = re.compile(r"[^\x00-\x1f\x7f]+")
 _LOG_LEVELS: Final = frozenset({"debug", "info", "warn", "error", "fatal", "unknown"})
@@ -132,16 +135,23 @@ def attributes(headers: Mapping[str, Any]) -> dict[str, Any]:
 class JobWriter:
     """Builds the JSON of the Sidekiq jobs of one batch.
 
-    `claimed_us`, in microseconds since 1970, becomes their `enqueued_at`; `retry` and `active_job` are the sink's
-    options. `name_of` returns the class of a kind.
+    `claimed_us`, in microseconds since 1970, becomes their `enqueued_at`; `retry`, `active_job` and `enqueuer` are
+    the sink's options. `name_of` returns the class of a kind.
     """
 
     def __init__(
-        self, claimed_us: int, retry: bool | int, *, active_job: bool, name_of: Callable[[str], str] = str
+        self,
+        claimed_us: int,
+        retry: bool | int,
+        *,
+        active_job: bool,
+        name_of: Callable[[str], str] = str,
+        enqueuer: str | None = None,
     ) -> None:
         self._name_of = name_of
         self._retry = retry
-        self._active_job = active_job
+        self._active_job = active_job and not enqueuer
+        self._enqueuer = enqueuer
         self._enqueued_field = b',"enqueued_at":' + seconds(claimed_us)
         self._enqueued_text = rfc3339_bytes(claimed_us)
         self._prefix_cache: dict[tuple[str, str, int | None], bytes] = {}
@@ -160,6 +170,8 @@ class JobWriter:
                 self._prefix_cache[message.kind, queue, runs] = prefix
         arguments = _arguments(message)
         needs_job_data = self._active_job and "class" not in overrides and "wrapped" not in overrides
+        if self._uses_enqueuer(overrides):
+            arguments = b"[%b,%b]" % (json_text(self._name_of(message.kind)).encode(), arguments)
         # The job's object encloses the arguments. With ActiveJob, so do `args` and the job data.
         enclosing_levels = 3 if needs_job_data else 1
         _check_readable(arguments, MAX_DEPTH - enclosing_levels, "arguments")
@@ -178,11 +190,21 @@ class JobWriter:
             arguments,
         )
 
+    def _uses_enqueuer(self, overrides: Mapping[str, Any]) -> bool:
+        # A job that ActiveJob has serialized has been through its class already.
+        return self._enqueuer is not None and "class" not in overrides
+
     def _json_prefix(self, kind: str, queue: str, overrides: Mapping[str, Any], runs: int | None) -> bytes:
         """Return the start of a job's JSON, without the closing brace: its class, queue, `retry` and `overrides`.
 
         `runs` is the number of attempts that a job moved from another queue has left.
         """
+        if self._uses_enqueuer(overrides):
+            # A limit that is meant for the message's class would lose the job while that class is not deployed.
+            kept_attributes = {name: value for name, value in overrides.items() if name not in _CLASS_ATTRIBUTES}
+            return _checked_prefix(
+                {"class": self._enqueuer, **kept_attributes, KIND: kind, "retry": True, "queue": queue}
+            )
         default_wrapper = ACTIVE_JOB_CLASS if self._active_job and "wrapped" not in overrides else None
         wrapper = overrides.get("class", default_wrapper)
         # Data that ActiveJob has serialized already contains the class name, so do not rename the kind.
@@ -198,9 +220,7 @@ class JobWriter:
         if retries_used and job["retry"]:
             max_retries = job["retry"] if type(job["retry"]) is int else DEFAULT_RETRIES
             job["retry"] = max(0, max_retries - retries_used)
-        prefix = digits_kept(job)[:-1].encode()
-        _check_readable(prefix, MAX_DEPTH, 'attributes of header "sidekiq"')
-        return prefix
+        return _checked_prefix(job)
 
     def _job_data(self, message: Message, queue: str, arguments: bytes) -> bytes:
         """Return the job's data as `ActiveJob::Core#serialize` writes it; locale and time zone are the worker's own
@@ -208,6 +228,12 @@ class JobWriter:
         job_class = json_text(self._name_of(message.kind)).encode()
         job_id = uuid_bytes(message.message_id)
         return _JOB_DATA_FORMAT % (job_class, job_id, json_text(queue).encode(), arguments, self._enqueued_text)
+
+
+def _checked_prefix(job: Mapping[str, Any]) -> bytes:
+    prefix = digits_kept(job)[:-1].encode()
+    _check_readable(prefix, MAX_DEPTH, 'attributes of header "sidekiq"')
+    return prefix
 
 
 def _check_readable(text: bytes, max_depth: int, label: str) -> None:

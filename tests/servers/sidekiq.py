@@ -23,6 +23,7 @@ SUITES = {"6.4": "bookworm", "7.3": "trixie", "8.1": "sid"}
 PACKAGES = ("ruby-delayed-job-active-record", "ruby-activejob", "ruby-sidekiq", "ruby-pg", "tzdata")
 """With Delayed Job, whose tests share the download."""
 RUBY = Path(__file__).with_name("sidekiq")
+ENQUEUER = Path(__file__).parents[2] / "sinks/redis/sidekiq_enqueuer.rb"
 
 # Without /proc, Sidekiq's heartbeat fails before it registers the process.
 HEARTBEAT = "\nSidekiq::Launcher.prepend(Module.new { def memory_usage(*) = 0 }) if defined?(Sidekiq::Launcher)\n"
@@ -108,6 +109,7 @@ def sidekiq_at(version: str, redis_url: str) -> Iterator[Sidekiq]:
     with tempfile.TemporaryDirectory(prefix="relay-test-", dir=root / "tmp") as name:
         for file in RUBY.glob("*.rb"):
             shutil.copy(file, name)
+        shutil.copy(ENQUEUER, name)
         folder = Path(name)
         folder.chmod(0o755)
         sidekiq = Sidekiq(root, f"/{folder.relative_to(root)}", redis_url)

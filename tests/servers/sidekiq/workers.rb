@@ -5,6 +5,7 @@ require "logger"
 require "sidekiq"
 require "active_job"
 require "active_job/queue_adapters/sidekiq_adapter"
+require_relative "sidekiq_enqueuer"
 
 ActiveJob::Base.logger = Logger.new(File::NULL)
 
@@ -61,6 +62,37 @@ class Doomed
   def perform(*)
     note(jid, by: "Doomed")
     raise "always"
+  end
+end
+
+# A second run would charge twice.
+class Charge
+  include Sidekiq::Job
+  sidekiq_options queue: "critical", retry: false
+  sidekiq_retry_in { 0 }
+
+  def perform(*args)
+    note(jid, by: "Charge", args: args)
+    raise "after the charge"
+  end
+end
+
+class NoteCritical < ActiveJob::Base
+  self.queue_adapter = :sidekiq
+  queue_as :critical
+
+  def perform(*args)
+    note(provider_job_id, by: "NoteCritical", args: [*args, queue_name])
+  end
+end
+
+# Defines a class, as a deployment does.
+class Deploy
+  include Sidekiq::Job
+
+  def perform(name)
+    Object.const_set(name, Class.new(Note))
+    note(jid, by: "Deploy", args: [name])
   end
 end
 

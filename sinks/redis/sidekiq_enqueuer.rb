@@ -1,0 +1,13 @@
+# Enqueues the job of one row through its class, so that the class's own options apply.
+class OutboxEnqueuer
+  include Sidekiq::Job
+
+  def perform(class_name, args)
+    job_class = Object.const_get(class_name)
+    if job_class.respond_to?(:perform_later)
+      job_class.perform_later(*args)
+    else
+      job_class.perform_async(*args)
+    end
+  end
+end
