@@ -8,7 +8,7 @@ only the file defines, and does not track where a value came from.
 """
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -16,12 +16,19 @@ from typing import Any, Final
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption, warn_of_ineffective_ahead
+from relay.config.adoptions import (
+    AdoptionSettings,
+    AdoptKeys,
+    CutoverSettings,
+    read_adoption,
+    warn_of_ineffective_ahead,
+)
 from relay.config.consume import is_consumed, with_source
 from relay.config.dashboard import DashboardSettings, read_dashboard
 from relay.config.env import ROUTES_FORM
 from relay.config.http import HttpSettings
 from relay.config.interpolation import unquoted
+from relay.config.job_options import check_job_options
 from relay.config.key_paths import nearest
 from relay.config.ordering import ignored_order_keys, order_fields
 from relay.config.rate_limits import window_problems
@@ -80,6 +87,7 @@ def load(
     brokers: bool = True,
     stored: bool = False,
     all_adoptions: bool = True,
+    drafts: Collection[str] = (),
 ) -> Settings:
     """Read and check the configuration.
 
@@ -90,6 +98,7 @@ def load(
             A sink's `options` may then be incomplete.
         stored: True if the result is written to the database, so that no stored setting may be missing.
         all_adoptions: False leaves out the adoptions that are invalid, instead of raising an error.
+        drafts: the adoptions that need not state their jobs' options yet, because `relay init` asks for them.
 
     Raises:
         ConfigError: lists every problem.
@@ -101,10 +110,13 @@ def load(
     fields["schedules"] = {name: read_schedule(sources, name) for name in sources.at("schedules") or ()}
     adoption_names = list(sources.at("adopt") or ())
     if all_adoptions:
-        fields["adopt"] = {name: read_adoption(sources, name) for name in adoption_names}
+        fields["adopt"] = {
+            name: read_adoption(sources, name) if name in drafts else _read_checked_adoption(sources, name)
+            for name in adoption_names
+        }
     else:
         sources.checked(fields)
-        fields["adopt"], fields["broken_adoptions"] = _read_tables(sources, "adopt", read_adoption)
+        fields["adopt"], fields["broken_adoptions"] = _read_tables(sources, "adopt", _read_checked_adoption)
     for name in sources.at("cutover") or ():
         if name not in adoption_names:
             sources.problem(("cutover", name), f"a configured adoption ({nearest(name, adoption_names)})", f'"{name}"')
@@ -130,7 +142,7 @@ def load_usable(config: Path | None, env: Mapping[str, str]) -> Settings:
     sources, fields = _read_base(config, env)
     sources.checked(fields)
     fields["sinks"], fields["broken"] = _read_tables(sources, "sinks", _read_sink)
-    fields["adopt"], fields["broken_adoptions"] = _read_tables(sources, "adopt", read_adoption)
+    fields["adopt"], fields["broken_adoptions"] = _read_tables(sources, "adopt", _read_checked_adoption)
     warn_of_ineffective_ahead(sources, fields["adopt"])
     return Settings(**fields, routes=())
 
@@ -232,6 +244,13 @@ def _read_tables(
         except ConfigError as error:
             problems[name] = error.problems
     return valid_tables, problems
+
+
+def _read_checked_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
+    adoption = read_adoption(sources, name)
+    if adoption:
+        check_job_options(sources, adoption)
+    return adoption
 
 
 def _read_sink(sources: Sources, name: str, *, brokers: bool = True, stored: bool = False) -> SinkSettings | None:

@@ -107,6 +107,9 @@ length(convert_from({value}, 'UTF8')) < 0
 -- name: is_no_jid
 ({value}) !~ {pattern}
 
+-- name: is_no_limit
+({value}) <= 0
+
 -- name: is_in_future
 ({value}) > now() + interval '1 min'
 

@@ -13,6 +13,7 @@ from relay.adopt.inventory.sample import Sample
 from relay.adopt.jobs import Parsed, parse
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import read_definition
+from relay.adopt.libraries.custom_table.options import Expression, can_change
 from relay.adopt.libraries.custom_table.trials.trial import Trial
 from relay.adopt.libraries.table_locks import enter_zone
 from relay.adopt.planning.capture import read_metadata
@@ -101,6 +102,7 @@ class BridgeDraft(Draft):
             if isinstance(key, str) and key in self.definition.columns:
                 self.set("key", key)
             draft_columns(self)
+            column_time = self.keys.get("run_at")
             fit_to_sink(self, self.sink)
             if self.definition.runs_untrusted_code(" ".join(strings_of(self.keys))):
                 raise ActionRequired(
@@ -108,7 +110,7 @@ class BridgeDraft(Draft):
                 )
             self.convert_bytes()
             self._doubt_encoded_arguments()
-        self.first_due_time = self.keys.get("run_at")
+        self.first_due_time = column_time or self.keys.get("run_at")
         if self.is_outbox:
             warning = first_warning(self)
             if warning != SENDS_BY_ITSELF:
@@ -121,6 +123,14 @@ class BridgeDraft(Draft):
         self.file_keys = deepcopy(self.keys)
         self.answered = {*keys, "done", "order", "sink.topic"} - {*STATE_LISTS, "left_behind"}
         self.first_due_time = keys.get("run_at")
+        if self.has_relative_delay:
+            self.delay = keys["run_at"]
+
+    @property
+    def has_relative_delay(self) -> bool:
+        """True if `run_at` counts from when a row is sent, so that it holds the message and not the row."""
+        due_time = self.sql_of(self.keys.get("run_at"))
+        return self.keys.get("scheduled") == "now" and can_change(Expression(sql=due_time))
 
     def is_as_in_file(self, *settings: str) -> bool:
         """Return whether the bridge exists, and no answer has changed these settings."""
@@ -203,9 +213,9 @@ class BridgeDraft(Draft):
         if self.sink["type"] != "sidekiq" or column is None:
             return
         values = [content.value for content in self.sample.contents(column) if isinstance(content, Parsed)]
-        if values and all(map(_is_encoded_array, values)):
+        if any(map(_is_encoded_array, values)):
             question = (
-                f"The values of {column.name} are JSON strings that contain an array. Does perform take that string "
+                f"{column.name} has JSON strings that contain an array. Does perform take such a string "
                 f"as its only argument? If not, the answer is: args = ({as_json(column, 'json')} #>> '{{}}')::json"
             )
             self.doubts["body"] = Doubt(question, stops_script=True)

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from copy import copy
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, NamedTuple, Self
 
 from relay.adopt.bridge.answers.message import PARTS
@@ -13,6 +13,7 @@ from relay.adopt.bridge.checks.fixed_times import fixed_time_problem, logged_tim
 from relay.adopt.bridge.checks.update import STILL_WAITS, check_update, row_condition, unindexed_id_warning
 from relay.adopt.bridge.draft import FILTER_SETTINGS, BridgeDraft, Doubt
 from relay.adopt.bridge.facts import DONE, MESSAGE, ROWS, Fact, fact_of
+from relay.adopt.bridge.job_options import open_options, shared_sink_advice
 from relay.adopt.bridge.proposal import LibraryProposal, TableProposal
 from relay.adopt.bridge.records import Records, compare_records, read_habits
 from relay.adopt.bridge.review import Counts, count_rows, review_bridge
@@ -24,15 +25,18 @@ from relay.adopt.libraries.custom_table.readable import waiting_terms
 from relay.adopt.libraries.custom_table.trials.trial import without_locks
 from relay.adopt.libraries.table import Table
 from relay.config.adoptions import AdoptionSettings
+from relay.config.job_options import needs_job_options
 from relay.config.load import load
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired, ConfigError, RelayError
+from relay.errors import ActionRequired, ConfigError, RelayError, UsageError
 from relay.runtime.terminal import counted
 from sinks.contract.takeover import Comparable, Habits
 from sinks.doctor import Finding
+from sinks.shared.names import is_ruby_class
 
 PARTITIONER: Final = "sink.client.partitioner"
+NAMING: Final = "sink.naming"
 _COUNTED_SETTINGS: Final = (*FILTER_SETTINGS, "time_zone", "kinds", "queues")
 
 
@@ -106,6 +110,8 @@ class Examination:
             self._check_time_zone()
             self._check_update()
             self._check_message()
+            self.open_options = self._open_options()
+            """The options of Sidekiq jobs that the user has yet to state, each with an example of the answer."""
             if previous and _counted_settings(previous.draft) == _counted_settings(self.draft):
                 self.counts: Counts = previous.counts
             else:
@@ -153,10 +159,20 @@ class Examination:
             self._doubts["deleted_row"] = Doubt(question, stops_script=False)
         if self.sink.type != "kafka":
             return
-        for code, text in message.binary_problems(trial, self.table, self._messages):
+        for code, text in message.binary_problems(trial, self.table):
             self._add_problem(MESSAGE, code, text, code.removeprefix("binary_"))
+        if question := message.unseen_bytes_question(self.draft):
+            self._doubts["unseen_bytes"] = Doubt(question, stops_script=False)
         if warning := message.partition_warning(trial, self.table):
             self._warnings[MESSAGE].append(warning)
+
+    def _open_options(self) -> dict[str, str]:
+        if self.sink.type != "sidekiq" or not needs_job_options(self._adoption):
+            return {}
+        options = open_options(self.draft)
+        if options and not self.draft.owns_sink:
+            raise UsageError(shared_sink_advice(self.sink.name, list(options)))
+        return options
 
     def _check_finished_rows(self) -> None:
         conn = self.draft.trial.conn
@@ -188,7 +204,29 @@ class Examination:
         elif text:
             self._problems[fact][code] = text
 
-    def following_records(self) -> Self:
+    def following_samples(self) -> Self:
+        """Return the examination of a proposal whose sink suits the sampled rows and the topic's records."""
+        return self._following_names()._following_records()
+
+    def _following_names(self) -> Self:
+        """Let a new Sidekiq sink convert names only if some are no classes, because it would turn SMS into Sms."""
+        draft = self.draft
+        is_open = self.proposal.is_new and draft.owns_sink and NAMING not in draft.given_settings
+        if not (is_open and self.sink.type == "sidekiq"):
+            return self
+        kinds = self.sampled_kinds - getattr(self.sink.options, "names", {}).keys()
+        naming = "" if all(map(_is_class_name, kinds)) else "PascalCase"
+        if naming == draft.value_of(NAMING):
+            return self
+        proposal = self.proposal.changed_by(lambda changed: changed.answer(NAMING, naming))
+        return type(self)(proposal, self._inspector, self)
+
+    @property
+    def sampled_kinds(self) -> set[str]:
+        kinds = {message.kind for message in self._messages}
+        return kinds.union(filter(None, [self.table.options.kind_is]))
+
+    def _following_records(self) -> Self:
         """Return the examination of a proposal that has the partitioner of the topic's records, if that differs."""
         draft = self.draft
         is_open = draft.owns_sink and PARTITIONER not in draft.given_settings
@@ -330,10 +368,11 @@ class Examination:
 
     @property
     def may_be_active_job(self) -> bool:
-        """True if only the user can tell whether the classes of a new bridge are Active Job classes."""
+        """True if only the user can tell whether the classes of a new migration are Active Job classes."""
         draft = self.draft
         is_new_sink = self.proposal.is_new and draft.owns_sink and draft.sink["type"] == "sidekiq"
-        return is_new_sink and "active_job" not in draft.sink and not draft.has_whole_jobs
+        is_stated = "active_job" in draft.sink or draft.has_whole_jobs
+        return is_new_sink and not is_stated and not needs_job_options(self._adoption)
 
     def is_unknown(self, fact: Fact) -> bool:
         """Return whether the table gives no ground for a proposal, so that the user must enter the fact."""
@@ -344,6 +383,11 @@ class Examination:
             is_filtered = bool(waiting_terms(draft.definition, self.table.sql))
             return draft.lacks_done or (is_filtered and "done" in self._guesses and not draft.changes)
         return "kind_is" in self._guesses and self.sink.type == "sidekiq"
+
+
+def _is_class_name(kind: str) -> bool:
+    is_constant = kind.isupper() and "_" in kind
+    return is_ruby_class(kind) and not is_constant
 
 
 def _counted_settings(draft: BridgeDraft) -> list[object]:
@@ -361,7 +405,7 @@ def _load_for_reading(proposal: TableProposal) -> Settings:
         elif isinstance(value, dict) and isinstance(value.get("sql"), str):
             draft.keys[name] = value | {"sql": without_locks(value["sql"])}
     try:
-        return proposal.file.load(replace(proposal, draft=draft).text, load)
+        return proposal.file.load(replace(proposal, draft=draft).text, partial(load, drafts=[proposal.name]))
     except ConfigError as error:
         if any("would still wait" in problem for problem in error.problems) and "done" not in draft.given_settings:
             raise ConfigError([STILL_WAITS]) from error

@@ -14,6 +14,7 @@ from relay.adopt.bridge.config_file import ConfigFile
 from relay.adopt.bridge.draft import SINK_PREFIX, BridgeDraft
 from relay.adopt.bridge.facts import DONE, ROWS, Fact
 from relay.adopt.bridge.install import OwnerNeeded, table_steps
+from relay.adopt.bridge.job_options import forget_inferred_limit
 from relay.adopt.bridge.names import Names, choose_names
 from relay.adopt.bridge.new_sink import sink_for_library, with_answers
 from relay.adopt.bridge.poller_sql import without_outer_quotes
@@ -85,7 +86,7 @@ def propose(
     """Propose a new adoption of the table, or the changes to the one that the file has. Nothing is written."""
     planner = Planner(database, sources)
     table = planner.table_named(request.table_name)
-    settings = file.load(file.text, load)
+    settings = file.load(file.text, partial(load, drafts=list(sources.at("adopt") or ())))
     adoption = next((other for other in settings.adopt.values() if other.adapter.table == table), None)
     if adoption and isinstance(adoption.adapter, Table):
         return _revised_table(database, file, settings, adoption, request)
@@ -122,6 +123,9 @@ def _new_table(
     database: Database, file: ConfigFile, names: Names, table: Relation, sink: Mapping[str, Any], request: Request
 ) -> TableProposal:
     draft = BridgeDraft(database, table, sink, owns_sink=not request.sink_name)
+    if draft.owns_sink:
+        # The examination proposes this only if the rows need it.
+        draft.sink.pop("naming", None)
     # The inference depends on the sink's format.
     for setting, value in request.answers.items():
         if setting.startswith(SINK_PREFIX):
@@ -129,6 +133,8 @@ def _new_table(
     # A poller that deletes its rows leaves no finished ones.
     draft.infers_mark = not (request.states_condition or request.states_deletion)
     draft.infer(request.answers.get("key"))
+    if not request.migrates:
+        forget_inferred_limit(draft)
     states_done = DONE in request.facts or "done" in request.answers
     # The proposal depends on today's rows, so the user may have meant to accept their deletion.
     if draft.inferred_mark and DONE.name in request.accepted and not states_done:

@@ -15,6 +15,7 @@ from relay.adopt.bridge.answers.settings import parse_setting
 from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.bridge.examination import Examination, Inspector, is_refusal_of_done
 from relay.adopt.bridge.facts import DONE, FACTS, HIDDEN_SETTINGS, MESSAGE, ROWS, Fact
+from relay.adopt.bridge.job_options import options_question
 from relay.adopt.bridge.proposal import TableProposal
 from relay.adopt.bridge.request import Request
 from relay.commands.init.console import fitted, indented
@@ -46,7 +47,9 @@ _ZONE_NAME: Final = re.compile(r"[\w/+:-]+")
 class Question(NamedTuple):
     text: str
     agreement: tuple[str, ...] = YES
-    """The answers that keep the proposal. There are none if the user must state the time zone."""
+    """The answers that keep the proposal. There are none if the user must state something."""
+    reminder: str | None = None
+    """The reply to a yes or a no, if neither is an answer."""
 
 
 class WentBack(Exception):
@@ -79,7 +82,7 @@ class Dialogue:
         """Return the confirmed examination. A fact from an option is asked only if something about it is open."""
         while fact := next((fact for fact in FACTS if not self._is_confirmed(fact)), None):
             if fact is MESSAGE:
-                self._examination = self._examination.following_records()
+                self._examination = self._examination.following_samples()
             self._show(fact)
             sql = self._sql(fact)
             is_given = sql is not None and self._given_sql.pop(fact, None) == sql
@@ -87,7 +90,16 @@ class Dialogue:
                 self._confirmed[fact] = sql
             else:
                 self._ask(fact)
+        self._show_changed_settings()
         return self._examination
+
+    def _show_changed_settings(self) -> None:
+        """Print the settings that a later answer has added to a fact without changing its SQL, such as a time zone."""
+        for fact, shown_lines in self._screens.items():
+            lines = [line for line in Screens(self._examination).setting_lines(fact) if line not in shown_lines]
+            if lines:
+                _print("", fact.title, *indented(lines))
+                shown_lines.extend(lines)
 
     def ask_for_consent(self, question: str) -> None:
         """Return if the user agrees to the last question. Raises `click.Abort` or `WentBack` otherwise."""
@@ -138,13 +150,16 @@ class Dialogue:
         guesses = {} if fact is DONE else request.unanswered(examination.guesses(fact))
         doubts = request.unanswered({name: doubt.text for name, doubt in examination.doubts(fact).items()})
         if zone_question := doubts.pop("time_zone", None):
-            yield Question(f"{zone_question} Enter the zone, such as UTC or Europe/Oslo", ())
+            yield Question(f"{zone_question} Enter the zone, such as UTC or Europe/Oslo", (), ZONE_REQUEST)
         for name, texts in guesses.items():
             value = examination.draft.value_of(name)
             proposal = f" The proposal is: --set {name}={value}." if name in HIDDEN_SETTINGS else ""
             for text in texts.split(BridgeDraft.question_separator):
                 yield Question(f"{_without_advice(text)}{proposal} Enter y, or a correction")
         yield from (Question(text.replace("? ", "? If so, enter y. ", 1)) for text in doubts.values())
+        if fact is MESSAGE and examination.open_options:
+            question = options_question(examination.draft, examination.open_options)
+            yield Question(question, (), f"This question has no proposal to confirm. {question}")
         for code, text in request.unaccepted(examination.problems(fact)).items():
             agreement = (code,) if code in SILENT_PROBLEMS else YES
             yield Question(f"Problem: {text}. Enter a correction, or {agreement[0]} to go on anyway", agreement)
@@ -174,15 +189,16 @@ class Dialogue:
             return
         if fact is ROWS:
             confirm_rows(self._examination.draft)
-        elif self._lacks_job_type(fact) and _agrees(ACTIVE_JOB_QUESTION):
-            self._apply(fact, "active_job = true")
+        elif self._lacks_job_type(fact):
+            self._apply(fact, "active_job = true" if _agrees(ACTIVE_JOB_QUESTION) else "active_job = false")
+            self._show(fact)
         self._confirmed[fact] = self._sql(fact)
 
     def _is_agreed(self, fact: Fact, question: Question | None) -> bool:
         """Read answers until one agrees, changes the proposal, or goes back. Without a question, none can agree."""
         request = f"Enter {self._wanted(fact)}"
         prompt = question.text if question else request
-        asks_for_zone = question is not None and not question.agreement
+        asks_for_zone = question is not None and question.reminder == ZONE_REQUEST
         while True:
             answer = _read(prompt)
             word = answer.lower()
@@ -192,8 +208,8 @@ class Dialogue:
                 self._go_back_to(DONE if fact is MESSAGE else ROWS)
                 return False
             if word in (*YES_OR_NO, ""):
-                if asks_for_zone:
-                    prompt = ZONE_REQUEST
+                if question and question.reminder:
+                    prompt = question.reminder
                 elif word.startswith("n"):
                     prompt = request
                 continue

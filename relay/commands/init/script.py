@@ -6,6 +6,7 @@ from dataclasses import asdict
 from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.bridge.examination import Examination, Inspector
 from relay.adopt.bridge.facts import FACTS, HIDDEN_SETTINGS, ROWS, fact_of
+from relay.adopt.bridge.job_options import options_question
 from relay.adopt.bridge.proposal import TableProposal
 from relay.adopt.bridge.request import Request
 from relay.adopt.planning.toml_text import toml_value
@@ -15,6 +16,8 @@ from relay.commands.output import print_notice
 from relay.errors import ActionRequired, CheckFailed, ConfigError, UsageError
 from relay.runtime.terminal import one_line
 
+OPTIONS = "options"
+"""The question about the options of Sidekiq jobs. It has no guess that --accept could confirm."""
 ACTIVE_JOB_NOTE = "Active Job classes fail in Sidekiq unless you pass --send 'active_job = true'."
 
 
@@ -23,7 +26,7 @@ def confirm_by_options(
 ) -> Examination:
     """Return the examination of a proposal that may be installed."""
     try:
-        examination = Examination(proposal, inspector).following_records()
+        examination = Examination(proposal, inspector).following_samples()
     except (ConfigError, ActionRequired) as error:
         # An unanswered question is the likely cause of the error, so report the questions if there are any.
         if request.facts or not proposal.draft.guesses:
@@ -41,6 +44,8 @@ def confirm_by_options(
         *(doubt.text for name, doubt in doubts.items() if name not in (*questions, *request.accepted)),
         *([ACTIVE_JOB_NOTE] if examination.may_be_active_job else []),
     ]
+    if examination.open_options:
+        questions[OPTIONS] = options_question(draft, examination.open_options)
     report(examination, questions, notes, console)
     for fact in FACTS:
         console.print_section(fact.title, screens.lines(fact))
@@ -97,7 +102,9 @@ def _unanswered_error(draft: BridgeDraft, questions: Mapping[str, str], console:
     options = (
         f"--set {name}=VALUE" if name in HIDDEN_SETTINGS else f"{fact_of(name).option} SQL" for name in questions
     )
+    guesses = ",".join(name for name in questions if name != OPTIONS)
+    acceptance = f". If the guesses are right, pass --accept {guesses}" if guesses else ""
     return UsageError(
         "nothing was changed, because the table leaves these questions open. Answer them in a terminal, or with "
-        f"{' '.join(dict.fromkeys(options))}. If the guesses are right, pass --accept {','.join(questions)}"
+        f"{' '.join(dict.fromkeys(options))}{acceptance}"
     )

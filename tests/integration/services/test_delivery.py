@@ -50,7 +50,7 @@ def test_kafka_and_sidekiq_through_deployments_rollbacks_and_a_migration(shared,
 
     shared.sql(JOBS.format("jobs"))
     shop_file = [
-        sink("jobs", "Note", type="sidekiq", url=real_sidekiq),
+        sink("jobs", "Note", type="sidekiq", url=real_sidekiq, queue="default", retry=True, active_job=False),
         adoption("jobs", "jobs", "jobs", is_bridge=False),
     ]
     shop = shared.team().write(*shop_file).deploy()
@@ -85,7 +85,10 @@ def test_a_relay_with_a_copied_sink_takes_no_message_even_while_the_owner_is_dow
     shop, billing = teams
     shared.sql(JOBS.format("theirs") + ADD_JOBS.format("theirs", 1, 40))
     shop.write(sink("jobs", "Send*", type="sidekiq", url=redis_url, queue="shop")).deploy()
-    billing.write(sink("jobs", type="sidekiq", url=redis_url, queue="billing"), adoption("theirs", "theirs", "jobs"))
+    billing.write(
+        sink("jobs", type="sidekiq", url=redis_url, queue="billing", retry=True, active_job=False),
+        adoption("theirs", "theirs", "jobs"),
+    )
     billing.refusal()
     shared.publish("SendMail", 40)
     done = billing.relay.run("run", "--setup", "--drain")

@@ -7,6 +7,7 @@ import pytest
 
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
+from tests.integration.adopt.bridge.conftest import JOB_OPTIONS, SINK_OPTIONS
 from tests.integration.services.conftest import ADD_JOBS, JOBS, adoption, sink
 
 
@@ -15,7 +16,7 @@ def init(shared, redis_url, redis_client):
     """Returns the arguments that bridge a table. Each has five rows."""
     for table in ("jobs", "invoices"):
         shared.sql(JOBS.format(table) + ADD_JOBS.format(table, 1, 5))
-    return lambda table, *options: ["init", "--table", table, "--sidekiq", redis_url, *options]
+    return lambda table, *options: ["init", "--table", table, "--sidekiq", redis_url, *SINK_OPTIONS, *options]
 
 
 def agree(dialogue):
@@ -74,7 +75,11 @@ def test_a_new_bridge_avoids_the_name_of_an_adoption_that_has_never_run(shared, 
 
 
 def test_a_second_migration_into_an_existing_sink_belongs_to_the_service(shared, init, redis_url):
-    billing = shared.team("billing").write(sink("all", type="sidekiq", url=redis_url)).deploy()
+    billing = (
+        shared.team("billing")
+        .write(sink("all", type="sidekiq", url=redis_url, queue="default", retry=True, active_job=False))
+        .deploy()
+    )
     billing.relay("init", "--table", "jobs", "--sink", "all", "--migrate", "--yes")
     assert (shared.owners("adoption_owners"), billing.relay("apply")) == ({"jobs": "billing"}, "no difference\n")
 
@@ -104,7 +109,7 @@ def test_two_containers_and_a_lost_volume(shared, init, volume, redis_url, redis
     operator = shared.team()
 
     def container(table, **variables):
-        variables = {"TABLE": table, "SIDEKIQ": redis_url, "SETUP": "true", **variables}
+        variables = {"TABLE": table, "SIDEKIQ": redis_url, "SEND": JOB_OPTIONS, "SETUP": "true", **variables}
         env = {f"OUTBOX_RELAY_{name}": value for name, value in variables.items()}
         env["RELAY_CONFIG"] = f"{volume}/{table}.toml"
         started = operator.relay.run("run", "--drain", **env)

@@ -6,14 +6,16 @@ from typing import Any, Final
 from psycopg.sql import Literal
 
 from relay.adopt.bridge import kafka_parts
+from relay.adopt.bridge.answers.delay import answer_delay
 from relay.adopt.bridge.answers.expressions import checked_type, column_in, source_of
+from relay.adopt.bridge.answers.job_options import OPTION_PARTS, answer_option
 from relay.adopt.bridge.answers.rows import answer_condition, propose_order
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.bridge.poller_sql import assignments, constant
-from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES, TYPES
+from relay.adopt.libraries.custom_table.checks import TYPES
 from relay.adopt.libraries.custom_table.trials.trial import as_sql, check_sql
 from relay.adopt.libraries.sql_text import quoted, strings_in
-from relay.adopt.planning.drafts.draft import JSONS, TEXTS, TIME_LIKE_TYPES, sql
+from relay.adopt.planning.drafts.draft import JSONS, TEXTS, sql
 from relay.adopt.planning.drafts.drafting import sends_bytes
 from relay.adopt.planning.drafts.job_format import arguments_in, unpack_active_job, unpack_sidekiq_job
 from relay.adopt.planning.plan_sinks import topic_template
@@ -30,7 +32,7 @@ JID_PATTERN: Final = "^[0-9a-f]{24}$"
 JID_START = "substring("
 JID_END = f" from {quoted(JID_PATTERN)}) || '00000000'"
 """The SQL around a jid that makes it the start of a message id. Any other value becomes null, and gets a derived id."""
-_SIDEKIQ_PARTS: Final = ("retry", "at", "jid", "active_job", "job (a column)")
+_SIDEKIQ_PARTS: Final = (*OPTION_PARTS, "at", "jid", "job (a column)")
 _IGNORED_ATTRIBUTES: Final = {
     "wrapped": "class = coalesce(its column, {kind}), attributes = jsonb_build_object('class', {kind})",
     "jid": "jid = its column",
@@ -60,60 +62,27 @@ def answer_message(draft: BridgeDraft, source: str) -> None:
     if had_tombstones or ("body" in draft.given_parts and not draft.is_as_in_file("body")):
         kafka_parts.add_tombstones(draft, draft.sink)
     if draft.sink["type"] == "sidekiq":
-        _ask_about_whole_jobs(draft)
+        ask_about_whole_jobs(draft)
         _ask_about_ignored_attributes(draft)
 
 
 def _answer_job_part(draft: BridgeDraft, name: str, text: str) -> None:
-    value = constant(text)
     column = column_in(draft, text)
     if name in _WHOLE_JOB_FIELDS and column:
         attributes = unpack_sidekiq_job(draft, column) if name == "job" else unpack_active_job(draft, column)
         draft.answer("headers", sql(f"{ATTRIBUTES_START}{attributes})"))
+        draft.answer("sink.enqueuer", "")
         _answer_body(draft, draft.keys["body"])
-    elif name == "active_job":
-        draft.answer("sink.active_job", text if value is None else value)
-    elif name == "retry":
-        if value is None:
-            max_attempts = f"({text}) + 1"
-            checked_type(draft, max_attempts, name, NUMBERS)
-            draft.answer("max_attempts", sql(max_attempts))
-            if draft.sink.get("retry") is False:
-                draft.answer("sink.retry", "")
-        else:
-            draft.answer("max_attempts", "")
-            draft.answer("sink.retry", value)
+        if draft.condition:
+            answer_condition(draft, draft.condition.sql)
+    elif name in OPTION_PARTS:
+        answer_option(draft, name, text)
     elif name == "at":
-        _answer_delay(draft, text)
+        answer_delay(draft, text)
     elif name == "jid":
         _answer_jid(draft, text)
     else:
         raise UsageError(f'expected one of {", ".join([*PARTS["sidekiq"], *_SIDEKIQ_PARTS])}, got "{name}"')
-
-
-def _answer_delay(draft: BridgeDraft, text: str) -> None:
-    """Let a row wait in its table until the time that the poller passes to Sidekiq."""
-    former_delay = draft.delay
-    if text.lower() == "null":
-        draft.delay = None
-    elif checked_type(draft, text, "at", TIME_LIKE_TYPES) in TIMES:
-        draft.delay = source_of(draft, text)
-    else:
-        draft.delay = sql(f"to_timestamp({text})")
-    draft.answered.add("at")
-    draft.doubts.pop("at", None)
-    former_time = draft.keys.get("run_at") if "run_at" in draft.answered else None
-    if draft.delay or draft.keys.get("run_at") == former_delay:
-        draft.answer("run_at", draft.delay or "")
-        propose_order(draft)
-    if draft.condition:
-        answer_condition(draft, draft.condition.sql)
-    elif former_time not in (None, former_delay, draft.keys.get("run_at")):
-        question = (
-            f"The new delay replaces {draft.sql_of(former_time)}. Can rows be sent before that time? If not, state the "
-            "whole condition again"
-        )
-        draft.doubts["run_at"] = Doubt(question, stops_script=True)
 
 
 def _answer_jid(draft: BridgeDraft, text: str) -> None:
@@ -131,24 +100,25 @@ def _answer_jid(draft: BridgeDraft, text: str) -> None:
     draft.answer("message_id", sql(f"{JID_START}{jid}{JID_END}"))
 
 
-def _ask_about_whole_jobs(draft: BridgeDraft) -> None:
+def ask_about_whole_jobs(draft: BridgeDraft) -> None:
     """Ask if the class and the arguments come from the fields that a whole job has, and its other fields are lost."""
     draft.doubts.pop("job", None)
     column = draft.column_of("body")
-    given_parts = draft.given_parts
+    given_parts = draft.given_parts | draft.given_settings
     is_complete = draft.has_whole_jobs or "headers" in given_parts or draft.is_as_in_file("kind", "body")
     if is_complete or column is None:
         return
     if column != draft.column_of("kind") or draft.sample.contents(column):
         return
-    fields = tuple(field for name in ("kind", "body") for field in strings_in(draft.sql_of(draft.keys[name]))[:1])
+    fields = tuple(field for name in ("kind", "body") for field in strings_in(draft.sql_of(draft.keys.get(name)))[:1])
     for answer, whole_job_fields in _WHOLE_JOB_FIELDS.items():
         if fields == whole_job_fields:
             question = (
                 f"Does {column.name} hold nothing but the class and the arguments? If it holds a whole job, with its "
                 f"queue and its delay, the answer is: {answer} = {column.quoted}"
             )
-            draft.doubts["job"] = Doubt(question, stops_script="queue" not in given_parts)
+            has_own_queue = column in draft.columns_in(draft.keys.get("queue"))
+            draft.doubts["job"] = Doubt(question, stops_script=not has_own_queue)
 
 
 def _ask_about_ignored_attributes(draft: BridgeDraft) -> None:

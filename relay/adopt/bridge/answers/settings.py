@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from relay.adopt.bridge import kafka_parts
+from relay.adopt.bridge.answers.message import ask_about_whole_jobs
 from relay.adopt.bridge.answers.rows import answer_condition
 from relay.adopt.bridge.draft import FILTER_SETTINGS, SINK_PREFIX, BridgeDraft
 from relay.adopt.bridge.logged_sql import check_depth
@@ -30,6 +31,8 @@ def answer_settings(draft: BridgeDraft, answers: Mapping[str, Any]) -> None:
             draft.doubts.pop("at", None)
     if had_tombstones and "body" not in answers:
         kafka_parts.add_tombstones(draft, draft.sink)
+    if draft.sink["type"] == "sidekiq" and not answers.keys().isdisjoint(("kind", "body", "headers", "queue")):
+        ask_about_whole_jobs(draft)
 
 
 def parse_setting(option: str) -> tuple[str, Any]:

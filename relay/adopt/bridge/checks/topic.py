@@ -1,7 +1,6 @@
 """Compares a proposal with the keys and tombstones in its topics. If a poller deletes its rows, only these remain."""
 
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
-from relay.adopt.inventory import sample
 from relay.adopt.planning.drafts.drafting import sends_bytes
 from sinks.contract.takeover import Habits
 
@@ -33,16 +32,13 @@ def _sends_bytes_as_key(draft: BridgeDraft) -> bool:
 
 
 def null_value_doubt(draft: BridgeDraft, habits: Habits) -> Doubt | None:
-    """Ask whether null values stand for tombstones, if the table or the topic has some."""
+    """Ask whether null values stand for tombstones, if the value's column allows them."""
     column = draft.payload
     if column is None or column.not_null or "body" in draft.answered:
         return None
     if "key" not in draft.keys or not sends_bytes(draft.sink):
         return None
-    with draft.sampling():
-        if not (habits.has_tombstones or draft.sample.has_rows(sample.condition("is_null", column))):
-            return None
-    evidence = "The topic has tombstones" if habits.has_tombstones else f"Some rows have a null {column.name}"
+    evidence = "The topic has tombstones" if habits.has_tombstones else f"{column.name} can be null"
     question = (
         f"{evidence}. Should a null value be sent as an empty one? To send a tombstone, which deletes its key, the "
         f"answer is: value = {column.quoted}"

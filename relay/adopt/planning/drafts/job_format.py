@@ -87,10 +87,7 @@ def unpack_sidekiq_job(draft: Draft, column: Column) -> str:
     _set_kind(draft, f"case when {job} ->> 'class' in ({wrappers}) then {job} ->> 'wrapped' else {job} ->> 'class' end")
     draft.set("body", sql(f"{as_json(column, 'json')} -> 'args'"))
     draft.hint("body", "Does anything look jobs up by the jid in their payload? The relay assigns a new jid.")
-    if "run_at" not in draft.keys:
-        # The default order would use the `run_at` expression below, which no index supports. Sort by id instead.
-        draft.keys.setdefault("order", draft.id_columns)
-        draft.set("run_at", sidekiq_due_time(column))
+    _hold_delay(draft, column, sidekiq_due_time(column))
     return f"({job} - 'args')"
 
 
@@ -98,11 +95,43 @@ def sidekiq_due_time(column: Column) -> dict[str, str]:
     return sql(f"to_timestamp(({as_json(column, 'jsonb')} ->> 'at')::float8)")
 
 
+def active_job_due_time(column: Column) -> dict[str, str]:
+    # Rails writes this time in ISO 8601, with its zone.
+    return sql(f"({as_json(column, 'jsonb')} ->> 'scheduled_at')::timestamptz")
+
+
+def _hold_delay(draft: Draft, column: Column, due_time: dict[str, str]) -> None:
+    """Let a row wait for the time in its whole job, unless `run_at` reads that job already."""
+    if column in draft.columns_in(draft.keys.get("run_at")):
+        return
+    keep_due_time(draft, due_time)
+    # The default order would use this expression, which no index supports. Sort by id instead.
+    draft.keys.setdefault("order", draft.id_columns)
+    draft.set("run_at", due_time)
+
+
+def keep_due_time(draft: Draft, new_time: Any) -> None:
+    """Add the present `run_at` to the condition before `new_time` replaces it, unless that reads the same columns."""
+    former_time = draft.keys.get("run_at")
+    former_columns = draft.columns_in(former_time)
+    if all(column in draft.columns_in(new_time) for column in former_columns):
+        return
+    is_column = isinstance(former_time, str)
+    time = draft.sql_of(former_time) if is_column else f"({draft.sql_of(former_time)})"
+    term = f"{time} <= now()"
+    if not (is_column and former_columns[0].not_null):
+        term = f"{time} is null or {term}"
+    if "where" in draft.keys:
+        draft.keys["where"] = draft.sql_of(draft.keys["where"], is_condition=True)
+    draft.add_condition(term)
+
+
 def unpack_active_job(draft: Draft, column: Column) -> str:
     """Draft the settings for a column of jobs as Active Job serializes them. Returns the SQL of their attributes."""
     job = as_json(column, "jsonb")
     _set_kind(draft, f"{job} ->> 'job_class'")
     draft.set("body", column.name)
+    _hold_delay(draft, column, active_job_due_time(column))
     return f"jsonb_build_object('class', {quoted(_WRAPPERS[0])}, 'queue', {job} -> 'queue_name')"
 
 

@@ -37,8 +37,8 @@ body = "args"
 run_at = "run_at"
 empty = ["finished_at"]
 done = {{ finished_at = "now()" }}
-native_workers = "none"
 takeover_wait = 0
+native_workers = "none"
 """
 SKIP_TAKEOVERS = """
 create schema harness;

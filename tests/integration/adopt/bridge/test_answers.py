@@ -35,7 +35,7 @@ def test_a_typo_loses_no_answer(team, sidekiq, redis_client):
         (["args = jsonb_build_array(account_id) || args"], "[7,20]"),
     ):
         assert terminal.answer(*answers) == Facts(fact)
-    terminal.answer("y", "n", "y")
+    terminal.answer("y", "y")
     team.relay("run", "--drain")
     assert [job["args"] for job in jobs(redis_client)] == [[7, 20]]
 
@@ -91,7 +91,7 @@ def test_the_relay_sends_the_rows_that_the_condition_selects(team, sidekiq, redi
         args
         for (args,) in team.sql(f"select args from jobs t where {condition.replace('= jobs.', '= t.')} order by id")
     ]
-    assert team.init(*sidekiq, "--where", condition, "--done", "delete", "--accept=at")[0] == 0
+    assert team.init(*sidekiq, "--where", condition, "--done", "delete", "--accept=at", "--set=time_zone=UTC")[0] == 0
     team.relay("run", "--drain")
     assert sorted(job["args"] for job in jobs(redis_client)) == selected != []
 
@@ -113,7 +113,7 @@ def test_deleting_is_not_proposed_for_an_empty_table_with_states(team, sidekiq):
     code, document = team.init(*sidekiq)
     assert (code, document["facts"]["done"]) == (2, None)
     # The second "y" has no proposal to confirm.
-    team.dialogue(*sidekiq).answer("y", "y", "status = 'over'", "y", "y", "n", "y")
+    team.dialogue(*sidekiq).answer("y", "y", "status = 'over'", "y", "y", "y")
     assert team.settings()["done"] == {"status": "over"}
 
 
@@ -135,8 +135,8 @@ def test_an_active_job_without_arguments_runs(team, real_sidekiq, notes):
     (plan,) = team.relay.json("adopt", "plan")["plans"]
     assert (Facts("active_job") in plan["questions"], plan["configuration"]) == (True, Facts("coalesce(args, '[]')"))
     terminal = team.dialogue("--sidekiq", real_sidekiq)
-    assert terminal.answer("y", "y", "y") == Facts("Active Job")
-    terminal.answer("y", "y")
+    assert terminal.answer("y", "y") == Facts("Active Job")
+    terminal.answer("queue = 'default', retry = true, active_job = true", "y", "y")
     team.relay("run", "--drain")
     wait_until(lambda: notes() == [[]], timeout=60)
 
@@ -226,7 +226,7 @@ def test_claimed_rows_fail_the_check_after_a_corrected_condition(team, sidekiq):
     team.sql("update jobs set status = 'processing' where id = 1")
     terminal = team.dialogue(*sidekiq)
     terminal.answer("id > 0", "status = 'new' or (status = 'failed' and id < 3) order by finished_at nulls first, id")
-    terminal.answer("y", "status = 'sent'::text", "y", "at = null", "y", "n", "y")
+    terminal.answer("y", "status = 'sent'::text", "y", "at = null", "y", "y")
     team.relay("run", "--drain")
     done = team.relay.run("status", "--check")
     assert (done.returncode, done.stdout) == (3, Facts("1 row neither ... processing"))
@@ -236,7 +236,7 @@ def test_a_hand_written_file_keeps_its_variables_and_the_comments_of_a_subtable(
     team.sql(JOBS + ADD_JOBS)
     team.init(*sidekiq)
     subtable = 'where = "id > ${MIN}"\n[adopt.jobs.done]\nfinished_at = "now()"  # One\n\n# Two'
-    team.file.write_text(team.file.read_text().replace('done = { finished_at = "now()" }', subtable))
+    team.file.write_text(team.file.read_text().replace('done = { finished_at = "now()" }', "") + subtable)
     options = ("--set=where=id > ${MIN}", "--done=finished_at = run_at", "--set=sink.order=key")
     assert team.relay("init", "--table=jobs", "--yes", *options, MIN="1") == Facts("relay apply")
     assert subtable.replace('"now()"', '{ sql = "run_at" }') in team.file.read_text()

@@ -9,7 +9,7 @@ import pytest
 from tests.harness.entrypoint import run_entrypoint
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
-from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOB_OPTIONS, JOBS
 
 PENDING = "insert into relay.outbox (sink, kind, payload) select '{}', 'Pending', '[]' from generate_series(1, 5)"
 
@@ -28,6 +28,7 @@ def test_a_script_that_begins_with_init_has_the_bridge_at_each_start(new_team, v
     commands = "relay migrate && relay apply --yes && relay status --json >status && exec relay run --drain"
     script = f"test -s relay.toml || relay init --yes && {commands}"
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
+    variables["OUTBOX_RELAY_SEND"] = JOB_OPTIONS
     for total in (20, 40):
         new_team.sql(ADD_JOBS)
         result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": new_team.url})
@@ -60,6 +61,7 @@ def test_no_bridge_is_installed_whose_file_would_end_with_the_container(new_team
 def test_a_script_can_give_its_consent_only_to_the_relay(new_team, volume, redis_url, redis_client):
     new_team.sql(JOBS + ADD_JOBS)
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "RELAY_DATABASE_URL": new_team.url}
+    variables |= {"OUTBOX_RELAY_SEND": JOB_OPTIONS, "OUTBOX_RELAY_SET": "takeover_wait=0"}
     result = run_entrypoint(volume, ["sh", "-c", "relay migrate && exec relay run --setup --drain"], variables)
     assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
 
@@ -128,7 +130,7 @@ def test_the_quotes_of_an_env_file_change_nothing(team, container, quoted):
         "TABLE": "jobs",
         "WHERE": """"isReady" and finished_at is null and job_class <> 'Old'""",
         "DONE": "delete",
-        "SEND": "queue = 'mail'",
+        "SEND": "active_job = false, queue = 'mail'",
         "SET": "sink.retry=3",
         "ACCEPT": "message",
         "KAFKA": "",

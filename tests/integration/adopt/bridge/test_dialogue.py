@@ -87,15 +87,20 @@ def test_a_dialogue_with_one_correction_is_short_and_repeats_nothing(new_team, k
     new_team.sql(PAGE["Events to Kafka"]["sql"] + f"insert into outbox values (1, '{topic}', 'a', '7')")
     terminal = new_team.dialogue("--kafka", kafka.bootstrap, table="outbox")
     *changed_lines, _, _ = terminal.answer("y", "y", "key = id").splitlines()
-    assert changed_lines == [Facts("key = id ... 1"), Facts("Columns ... aggregate_id")]
+    assert changed_lines == [
+        Facts("key = id ... 1"),
+        Facts("headers ... message_id"),
+        Facts("Columns ... aggregate_id"),
+        Facts("left_behind ... aggregate_id"),
+    ]
     terminal.answer("y", "y")
-    assert (terminal.process.returncode, len(terminal.transcript.splitlines()) <= 45) == (0, True)
+    assert (terminal.process.returncode, len(terminal.transcript.splitlines()) <= 48) == (0, True)
 
 
 def test_advice_about_the_broker_comes_once_after_the_facts(team, sidekiq):
     team.sql(JOBS + ADD_JOBS)
     terminal = team.dialogue(*sidekiq)
-    last_screen = terminal.answer("y", "y", "queue = 'mail'", "y", "n")
+    last_screen = terminal.answer("y", "y", "queue = 'mail'", "y")
     assert (last_screen, terminal.transcript.count("append-only file.")) == (Facts("append-only file."), 1)
 
 
@@ -135,3 +140,33 @@ def test_a_terminal_breaks_lines_between_words(monkeypatch):
     line = "  value = payload  →  some-long-name and more"
     assert fitted([line], Terminal()).splitlines() == ["  value = payload  →", "    some-long-name", "    and more"]
     assert fitted([line], io.StringIO()) == line
+
+
+def test_the_last_prompt_takes_back(team, sidekiq):
+    team.sql(JOBS + ADD_JOBS)
+    terminal = team.dialogue(*sidekiq)
+    assert terminal.answer("y", "y", "y") == Facts("install this?")
+    assert (terminal.answer("back"), team.file.exists()) == (Facts("What the consumer receives"), False)
+    terminal.answer("queue = 'mail'", "y", "y")
+    assert (terminal.process.returncode, team.settings()["queue"]) == (0, {"sql": "'mail'"})
+
+
+def test_the_question_for_a_zone_replies_to_a_yes(team, sidekiq):
+    team.sql(f"{JOBS} alter table jobs alter run_at type timestamp; {ADD_JOBS}")
+    terminal = team.dialogue(*sidekiq)
+    assert terminal.answer("y") == Facts("needs the name of a zone")
+    terminal.answer("Europe/Oslo", "y", "y", "y", "y")
+    assert team.settings()["time_zone"] == "Europe/Oslo"
+
+
+def test_a_zone_that_a_later_answer_needs_is_shown(team, sidekiq):
+    team.sql(f"{JOBS} alter table jobs add seen_at timestamp; {ADD_JOBS}")
+    terminal = team.dialogue(*sidekiq, "--accept=left_behind")
+    assert "time_zone" not in terminal.screen
+    assert terminal.answer("y", "finished_at = now(), seen_at = now()", "y", "y") == Facts('time_zone = "UTC"')
+
+
+def test_a_migration_shows_the_answer_about_active_job(team, redis_url, redis_client):
+    team.sql(JOBS + ADD_JOBS)
+    terminal = team.dialogue("--sidekiq", redis_url, "--migrate")
+    assert terminal.answer("y", "y", "y", "y") == Facts("active_job = true")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import tomllib
 from base64 import b64decode
 from contextlib import closing, suppress
 from functools import partial
@@ -18,6 +19,7 @@ from relay.adopt.planning.toml_text import section
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.redis_sinks import bullmq_jobs, jobs, tasks
+from tests.integration.adopt.bridge.conftest import SINK_LINES
 from tests.integration.adopt.own_table.shapes import SHAPES
 from tests.servers.base import wait_until
 
@@ -115,6 +117,8 @@ SINKS.remove("memory")  # It has no consumer.
 @pytest.mark.parametrize("name", [*SINKS, "kafka debezium", "kafka cloudevents", "rabbitmq celery"])
 def test_each_value_arrives_or_its_column_is_listed(team, request, name):
     sink, read = sink_and_reader(name, request.getfixturevalue)
+    if name == "sidekiq":
+        sink = tomllib.loads(SINK_LINES) | sink
     team.relay.configure(section("database", {"url": team.url}) + section("sinks.main", sink))
     marks, numbers, promised = {}, count(1_234_567_001), {}
     with closing(Database(team.url, brief=True)) as database:

@@ -60,7 +60,7 @@ def test_what_sets_the_older_rows_apart_is_the_mark(team, sidekiq, redis_client,
     code, document = team.init(*sidekiq, "--accept=rows,done,message")
     assert (code, document["error"]["message"]) == (2, Facts(f"{name} ... --done delete"))
     terminal = team.dialogue(*sidekiq)
-    terminal.answer("y", "y", "y", "y", "n", "y")
+    terminal.answer("y", "y", "y", "y", "y")
     team.relay("run", "--drain")
     assert sorted(job["args"][0] for job in jobs(redis_client)) == [201, 202, 203]
     assert team.sql(f"select count({name}), count(distinct {name}::text) < 3 from jobs") == [(203, True)]
@@ -136,7 +136,7 @@ def test_yes_never_confirms_that_rows_are_deleted(team, sidekiq):
     team.sql(UNMARKED.format("created_at timestamptz"))
     terminal = team.dialogue(*sidekiq)
     assert [terminal.answer("y") for _ in range(3)] == [Facts("enter delete")] * 3
-    terminal.answer("delete", "y", "n", "y")
+    terminal.answer("delete", "y", "y")
     assert team.settings()["done"] == "delete"
 
 

@@ -10,7 +10,15 @@ from tests.harness.command import SINKS
 from tests.harness.examples import ROOT
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
-from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, MIGRATION_WORDS, PAGE, running
+from tests.integration.adopt.bridge.conftest import (
+    ADD_JOBS,
+    JOBS,
+    MIGRATION_WORDS,
+    PAGE,
+    SINK_LINES,
+    SINK_OPTIONS,
+    running,
+)
 from tests.servers.base import free_port, wait_until
 
 TENANTS = """
@@ -66,7 +74,7 @@ def test_mistakes_are_named_and_change_nothing(team, sidekiq):
         ((*sidekiq, "--url=postgresql:///other"), 2, "RELAY_DATABASE_URL"),
         ((*sidekiq, "--set=knd=job_class"), 2, "knd"),
         ((*sidekiq, "--set=kind"), 2, "NAME=VALUE"),
-        (("--sidekiq", f"redis://:secret@127.0.0.1:{free_port()}"), 3, "broker_unreachable"),
+        (("--sidekiq", f"redis://:secret@127.0.0.1:{free_port()}", *SINK_OPTIONS), 3, "broker_unreachable"),
     ):
         done = team.relay.run("init", "--table=jobs", "--yes", *arguments)
         assert (done.returncode, done.stderr, "secret" in done.stdout + done.stderr) == (code, Facts(facts), False)
@@ -114,7 +122,7 @@ def test_the_sinks_routes_and_history_of_another_configuration_stay(team, sideki
 def test_replicas_set_up_the_bridge_of_the_compose_file_together(new_team, redis_url, redis_client):
     new_team.sql((ROOT / "docker/jobs.sql").read_text() + ADD_JOBS)
     bridge = (ROOT / "docker/relay.toml").read_text().partition("[adopt.jobs]")[2].partition("[[routes]]")[0]
-    new_team.relay.configure(f'[sinks.jobs]\ntype = "sidekiq"\nurl = "{redis_url}"\n[adopt.jobs]{bridge}')
+    new_team.relay.configure(f'[sinks.jobs]\ntype = "sidekiq"\nurl = "{redis_url}"\n{SINK_LINES}[adopt.jobs]{bridge}')
     with ExitStack() as stack:
         relays = [stack.enter_context(running(new_team.relay, "run", "--drain", OUTBOX_RELAY_SETUP="1")) for _ in "abc"]
         wait_until(lambda: all(relay.poll() is not None for relay in relays), timeout=100)

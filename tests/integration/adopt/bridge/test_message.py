@@ -250,9 +250,7 @@ def test_a_terminal_asks_about_the_due_time_of_an_empty_table_and_keeps_it(team,
     assert team.init(*sidekiq, UNSENT, "--dry-run")[0] == 0
     terminal = team.dialogue(*sidekiq, "--done=finished_at = now()")
     assert terminal.answer("finished_at is null", "y") == Facts("ignores run_at")
-    terminal.answer(
-        "at = run_at", "finished_at is null and (retry_at is null or retry_at <= now())", "y", "y", "n", "y"
-    )
+    terminal.answer("at = run_at", "finished_at is null and (retry_at is null or retry_at <= now())", "y", "y", "y")
     team.sql(f"""{ADD_JOBS}; update jobs set run_at = now() + '1 day' where id > 2;
                  update jobs set retry_at = now() + '1 day' where id = 2""")
     team.relay("run", "--drain")
@@ -356,3 +354,64 @@ def test_a_replaced_queue_header_gets_a_warning_whose_advice_keeps_it(outbox):
 def test_a_number_as_the_arguments_gets_the_sql_that_sends_it(team, sidekiq):
     team.sql(JOBS)
     assert team.init(*sidekiq, "--send=args = id")[1]["error"]["message"] == Facts("jsonb_build_array(id)")
+
+
+def test_one_row_that_is_encoded_once_does_not_hide_the_others(team, sidekiq, redis_client):
+    team.sql(f"""{JOBS}{ADD_JOBS}; update jobs set args = to_jsonb(args::text);
+                 insert into jobs (job_class, args) values ('Note', '[21]')""")
+    code, document = team.init(*sidekiq)
+    assert (code, list(document["questions"])) == (2, ["body"])
+    assert team.init(*sidekiq, "--send=" + document["questions"]["body"].partition("the answer is: ")[2])[0] == 0
+    team.relay("run", "--drain")
+    assert sorted(job["args"] for job in jobs(redis_client)) == [[number] for number in range(1, 22)]
+
+
+@pytest.mark.parametrize("column", ["message_key", "trace_id"])
+def test_a_binary_column_of_an_empty_table_gets_a_warning(outbox, column):
+    outbox.create(f"{column} bytea, payload jsonb not null")
+    assert Facts(f"UTF-8 ... {column}") in outbox.init("--dry-run")[1]["warnings"]
+    outbox.team.sql("insert into outbox values ('a', '1')")
+    assert Facts("UTF-8") not in outbox.init()[1]["warnings"]
+
+
+@pytest.mark.parametrize(
+    ("option", "problems"),
+    [
+        ("--send=headers = jsonb_build_object('n', int8send(id))", ["binary_headers"]),
+        ("""--set=headers={ sql = "jsonb_build_object('trace', trace)" }""", ["binary_headers"]),
+        ("--send=headers = jsonb_build_object('trace', encode(trace, 'hex'), 'n', length(trace))", []),
+    ],
+)
+def test_the_type_shows_a_binary_header_of_an_empty_table(outbox, option, problems):
+    outbox.create("trace bytea, payload jsonb not null")
+    assert list(outbox.init(option)[1]["problems"]) == problems
+
+
+def test_a_nullable_value_raises_tombstones_before_any_row_is_null(outbox):
+    outbox.create("message_key text, value jsonb", "('a', '1')")
+    assert Facts("null ... tombstone ... value = value") in outbox.init()[1]["warnings"]
+
+
+def test_settings_that_read_a_whole_job_get_the_question_about_it(team, sidekiq):
+    team.sql("create table jobs (id serial primary key, payload jsonb not null)")
+    settings = ("""--set=kind={ sql = "payload ->> 'class'" }""", """--set=body={ sql = "payload -> 'args'" }""")
+    code, document = team.init(*sidekiq, "--where=true", "--done=delete", "--send=queue = 'default'", *settings)
+    assert (code, document["questions"]) == (2, {"job": Facts("job = payload")})
+
+
+@pytest.mark.parametrize(
+    ("first_name", "classes"),
+    [
+        ("Note", ["CRM::SYNC", "Note", "SMS"]),
+        (None, ["CRM::SYNC", "SMS"]),
+        ("send_mail", ["Crm::Sync", "SendMail", "Sms"]),
+        ("SEND_MAIL", ["Crm::Sync", "SendMail", "Sms"]),
+    ],
+)
+def test_names_are_converted_only_if_a_row_has_no_class(team, sidekiq, redis_client, first_name, classes):
+    team.sql(JOBS + (f"insert into jobs (job_class, args) values ('{first_name}', '[]')" if first_name else ""))
+    screen = team.relay("init", "--table=jobs", "--yes", *sidekiq)
+    assert ("naming" in team.file.read_text()) == (f"{first_name} becomes SendMail" in screen)
+    team.sql("insert into jobs (job_class, args) values ('SMS', '[]'), ('CRM::SYNC', '[]')")
+    team.relay("run", "--drain")
+    assert sorted(job["class"] for job in jobs(redis_client)) == classes

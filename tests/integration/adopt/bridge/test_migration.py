@@ -15,7 +15,7 @@ from tests.harness.examples import REDIS_URL, ROOT, commands
 from tests.harness.facts import Facts
 from tests.harness.libraries.django_tasks_db import library_process
 from tests.integration.adopt import procrastinate
-from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, running
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, SINK_OPTIONS, running
 from tests.servers.base import free_port, wait_until
 from tests.servers.delayed_job import every_delayed_job, shop_at
 
@@ -200,7 +200,7 @@ def test_a_class_that_sidekiq_lacks_fails_the_doctor_and_prevents_the_finish(tea
     assert (finding["what"], result.stderr, result.returncode) == (*[Facts("Missing ... NameError")] * 2, 3)
     assert "secret" not in finding["what"] + result.stderr
     team.sql("create table other (like jobs including all)")
-    assert team.init("--sidekiq", real_sidekiq, table="other")[0] == 0
+    assert team.init("--sidekiq", real_sidekiq, *SINK_OPTIONS, table="other")[0] == 0
 
 
 def test_earlier_successes_do_not_hide_a_kind_that_fails_now(team, real_sidekiq, broker):

@@ -13,7 +13,15 @@ import redis
 from tests.harness.examples import REDIS_URL, commands
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
-from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, MIGRATION_WORDS, PAGE, running
+from tests.integration.adopt.bridge.conftest import (
+    ADD_JOBS,
+    JOB_OPTIONS,
+    JOBS,
+    MIGRATION_WORDS,
+    PAGE,
+    SINK_OPTIONS,
+    running,
+)
 from tests.servers.base import autocommit, free_port, wait_until
 from tests.servers.docker import BUILD_S
 from tests.servers.postgres import DEFAULT_VERSION, find_programs
@@ -33,6 +41,8 @@ def follow(team, heading, role, rows, addresses):
     init, run = (
         [addresses.get(word, word) for word in shlex.split(line)[1:]] for line in commands(PAGE[heading]["console"])
     )
+    if "--sidekiq" in init:
+        init.append(f"--send={JOB_OPTIONS}")  # A terminal asks for these.
     if role == "restricted":
         done = relay.run(*init, stdin="y\n")
         assert (done.returncode, "relay migrate" in done.stderr, team.file.exists()) == (1, True, False)
@@ -60,7 +70,8 @@ def test_a_jobs_table_runs_in_sidekiq_until_the_bridge_is_undone(new_team, role,
     with running(relay, *run):
         wait_until(lambda: len(notes()) >= 20, timeout=60)
         status, doctor = (shlex.split(line)[1:] for line in commands(PAGE["Monitor the bridge"]["console"]))
-        relay(*status)
+        # The relay reports the end of its wait for the old reader with its next heartbeat.
+        wait_until(lambda: relay.run(*status).returncode == 0, timeout=60)
         output = relay.run(*doctor).stdout
         assert [word for word in ("sidekiq_", "adoption_", "cutover_", "check_failed") if word in output] == []
     assert notes() == [[number] for number in range(1, 21)]
@@ -94,9 +105,9 @@ def test_an_outbox_reaches_kafka_in_order(new_team, role, kafka):
 def test_jobs_that_no_worker_would_see_are_reported(team, real_sidekiq, notes):
     team.sql(JOBS + ADD_JOBS)
     wrong = real_sidekiq.removesuffix("1") + "0"
-    code, document = team.init("--sidekiq", wrong)
+    code, document = team.init("--sidekiq", wrong, *SINK_OPTIONS)
     assert (code, document["error"]["message"], team.file.exists()) == (3, Facts("1 ... sidekiq_wrong_database"), False)
-    assert team.init("--sidekiq", wrong, "--accept", "sidekiq_wrong_database")[0] == 0
+    assert team.init("--sidekiq", wrong, *SINK_OPTIONS, "--accept", "sidekiq_wrong_database")[0] == 0
     team.relay("run", "--drain")
     assert "sidekiq_wrong_database" in team.findings()
 
@@ -106,7 +117,7 @@ def test_jobs_that_no_worker_would_see_are_reported(team, real_sidekiq, notes):
     assert [code for code in team.findings() if code.startswith("sidekiq")] == ["sidekiq_no_workers"]
     team.relay("status", "--check")
 
-    team.file.write_text(team.file.read_text().replace(f'{wrong}"', f'{real_sidekiq}"\nqueue = "typo"'))
+    team.file.write_text(team.file.read_text().replace(wrong, real_sidekiq).replace("{header.queue:default}", "typo"))
     team.sql(ADD_JOBS)
     team.relay("run", "--drain")
     assert (team.findings()["sidekiq_no_workers"]["what"], notes()) == (Facts("typo"), [])
@@ -125,7 +136,7 @@ ACTIVE_JOB = {"job_class": "NoteActive", "job_id": "a", "queue_name": "critical"
 def test_a_stored_active_job_runs(team, real_sidekiq, notes, payload):
     team.sql("create table jobs (id serial primary key, payload text not null, sent_at timestamptz)")
     team.sql(f"insert into jobs (payload) values ('{json.dumps(payload)}')")
-    assert team.init("--sidekiq", real_sidekiq)[0] == 0
+    assert team.init("--sidekiq", real_sidekiq, "--send=default_queue = 'default', retry = true")[0] == 0
     team.relay("run", "--drain")
     wait_until(lambda: notes() == [[1]], timeout=60)
 
@@ -154,7 +165,8 @@ def test_containers_set_the_bridge_up_together(new_team, docker, relay_image, re
         assert "public.jobs" in docker("exec", containers[0], "relay", "status", "--check")
         docker("stop", *containers)
         new_team.sql(ADD_JOBS)
-        answers = ("WHERE=finished_at is null and run_at <= now() and id > 30", "DONE=delete", "SEND=queue = 'mail'")
+        answers = ("WHERE=finished_at is null and run_at <= now() and id > 30", "DONE=delete")
+        line = line.replace("'default'", "'mail'")
         line = line.replace(" -v ", "".join(f' -e "OUTBOX_RELAY_{answer}"' for answer in answers) + " -v ")
         containers.append(run("--detach").stdout.strip())
         wait_until(lambda: len(jobs(redis_client, "mail")) == 10, timeout=180)

@@ -2,21 +2,30 @@
 
 import json
 import re
+import tomllib
 from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from relay.adopt.comparison import samples
+from relay.adopt.planning.toml_text import toml_value
 from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
+from tests.integration.adopt.bridge.conftest import JOB_OPTIONS
 from tests.integration.adopt.own_table.conftest import drain
 from tests.servers.base import wait_until
 
 POLLERS = {
     table["number"]: table for table in json.loads(Path(__file__).with_name("pollers.json").read_text())["tables"]
 }
+SETTINGS_IN_SQL = (
+    *("state", "waiting", "empty", "where", "run_at", "locked_until", "order", "done"),
+    *("kind", "kind_is", "key", "body", "headers", "queue"),
+)
+WRAPPERS = ("sql", "jsonb_build_object", "sidekiq")
+"""The words that the file puts around a part's SQL."""
 
 
 class Project:
@@ -41,8 +50,22 @@ class Project:
             if terminal.process.returncode is None:
                 terminal.answer(self._reply(terminal.transcript, terminal.screen.splitlines()[-2:][0]))
         assert terminal.process.returncode == 0
+        self._check_shown(terminal.transcript.partition("To install")[0])
         if self.poller["broker"] == "kafka":
             assert re.findall(r"(?i).*\b(?:jobs?|workers?)\b.*", terminal.transcript) == []
+
+    def _check_shown(self, screens):
+        """Assert that each setting of the file is on a screen, by its name or as the SQL of a fact."""
+        document = tomllib.loads(self.team.file.read_text())
+        (adoption,), (sink,) = document["adopt"].values(), document["sinks"].values()
+        for name, value in adoption.items():
+            if name in SETTINGS_IN_SQL and f"{name} = {toml_value(value)}" not in screens:
+                words = re.findall(r"\w+", json.dumps(value, ensure_ascii=False))
+                assert [word for word in words if word not in screens and word not in WRAPPERS] == [], name
+            elif name not in ("library", "table", "sink", "native_workers"):
+                assert f"{name} = {toml_value(value)}" in screens
+        for name in sink.keys() - {"type", "url", "client"}:
+            assert f"{name} = " in screens or f"sink.{name}" in screens
 
     def _reply(self, transcript, prompt):
         """Confirm a fact if its SQL does what the poller does, and otherwise enter the poller's."""
@@ -52,8 +75,8 @@ class Project:
         screen = "".join(text for number, text in zip(parts[::2], parts[1::2], strict=True) if number == fact)
         # After an answer, only the changed lines are printed again.
         shown = ["", *re.findall(r"(?m)^  ((?:where|set|delete)\b.*)", screen)][-1]
-        if "To install" in screen or "Active Job" in prompt:
-            return "n" if "Active Job" in prompt else "y"
+        if "To install" in screen:
+            return "y"
         if fact == "1":
             # A poller of whole jobs takes the scheduled ones too, and leaves the delay to Sidekiq.
             right = [self._states(f"where {condition}") for condition in (self.due, poller["where"])]
@@ -61,10 +84,11 @@ class Project:
             return agreement if shown.startswith("where") and self._states(shown) in right else poller["where"]
         if fact == "2":
             return ("delete" if shown == "delete" else "y") if self._marks_rows(shown) else poller["after"]
+        agreement = JOB_OPTIONS if "options of a class" in prompt else "y"
         if sends.get("class") == "payload ->> 'class'":
-            return "y" if "'wrapped'" in screen else "job = payload"
+            return agreement if "'wrapped'" in screen else "job = payload"
         parts = dict(re.findall(r"(?m)^  (\w+) = (.*?)(?:  →.*)?$", screen))
-        return ", ".join(f"{name} = {sql}" for name, sql in sends.items() if parts.get(name) != sql) or "y"
+        return ", ".join(f"{name} = {sql}" for name, sql in sends.items() if parts.get(name) != sql) or agreement
 
     def _states(self, clauses):
         return set(self.team.sql(f"select known_state from known {clauses}"))
@@ -97,6 +121,7 @@ class Project:
 
     def taken_messages(self):
         """Move the rows into the outbox, and return what the sink would write to its broker."""
+        self.team.file.write_text(self.team.file.read_text() + "takeover_wait = 0\n")
         settings = load(self.team.file, {"RELAY_DATABASE_URL": self.team.url})
         (adoption,), (sink,) = settings.adopt.values(), settings.sinks.values()
         with closing(Database(self.team.url, brief=True)) as database, closing(sink.new_sink()) as instance:
@@ -115,8 +140,8 @@ def normalized(value):
 
 
 @pytest.fixture
-def brokers(kafka, sidekiq):
-    return {"kafka": ("--kafka", kafka.bootstrap), "sidekiq": sidekiq}
+def brokers(kafka, redis_url, redis_client):
+    return {"kafka": ("--kafka", kafka.bootstrap), "sidekiq": ("--sidekiq", redis_url)}
 
 
 @pytest.mark.parametrize("has_rows", [True, False], ids=["rows", "empty"])
@@ -139,6 +164,9 @@ def test_a_script_with_settings_gets_the_pollers_result_and_can_be_repeated(team
     project.due = f"(known_state = any (array{['new', 'retry', *poller.get('may_send', ())]}))"
     options = [*brokers[poller["broker"]], *(f"--set={name}={value}" for name, value in poller["settings"].items())]
     options.append("--accept=kafka_topic_missing,done,kind,kind_is,sink.topic,headers,left_behind,time_zone")
+    options.append("--set=time_zone=UTC")
+    if poller["broker"] == "sidekiq":
+        options.append(f"--send={JOB_OPTIONS}")
     assert team.init(*options, table=poller["table"])[0] == 0
     written = team.file.read_text()
     assert (team.init(*options, table=poller["table"])[0], team.file.read_text()) == (0, written)

@@ -126,13 +126,13 @@ def test_the_user_confirms_the_rows_of_one_handler(team, sidekiq, redis_client):
     terminal = team.dialogue(*sidekiq)
     assert terminal.screen == Facts("20 rows due")
     assert terminal.answer("finished_at is null and handler_id = 1") == Facts("10 ... handler_id = 1")
-    terminal.answer("y", "y", "y", "y", "y", "n", "y")
+    terminal.answer("y", "y", "y", "y", "y", "y")
     assert sent(team, redis_client) == list(range(11, 21))
 
 
 def test_a_state_that_the_user_has_confirmed_to_skip_fails_no_check(team, sidekiq, redis_client):
     create(team, "add status text default 'new' check (status in ('new', 'review', 'done'))", "status = 'review'")
-    team.dialogue(*sidekiq).answer("y", "y", "y", "n", "y")
+    team.dialogue(*sidekiq).answer("y", "y", "y", "y")
     assert (len(sent(team, redis_client)), team.relay("status", "--check")) == (10, Facts("10 rows ... review"))
 
 
@@ -149,6 +149,7 @@ def test_a_cutover_warns_of_jobs_that_have_no_attempts_left(team):
         body = "args"
         attempts = "attempts"
         max_attempts = "max_attempts"
+        done = "delete"
     """)
     team.relay("apply")
     for command in ("adopt inventory", "cutover start", "cutover status"):

@@ -10,7 +10,7 @@ from tests.harness.examples import REDIS_URL, ROOT, commands
 from tests.harness.facts import Facts
 from tests.harness.libraries.delayed_job import DelayedJobSide
 from tests.harness.redis_sinks import jobs
-from tests.integration.adopt.bridge.conftest import ADD_JOBS, INSTALLED, JOBS, PAGE, running
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, INSTALLED, JOB_OPTIONS, JOBS, PAGE, running
 from tests.servers.base import wait_until
 
 README = (ROOT / "README.md").read_text()
@@ -42,9 +42,9 @@ def test_a_bridge_sends_the_rows_that_the_pollers_query_selects(new_team, readme
     dialogue = team.stack.enter_context(team.relay.terminal(*init))
     dialogue.answer(condition)
     while dialogue.process.returncode is None:
-        dialogue.answer("n" if "Active Job" in dialogue.screen else "y")
+        dialogue.answer(JOB_OPTIONS if "Active Job" in dialogue.screen else "y")
     assert (dialogue.process.returncode, team.installed(), jobs(redis_client)) == (0, INSTALLED, [])
-    with running(team.relay, *run):
+    with running(team.relay, *run, RELAY_ADOPT__JOBS__TAKEOVER_WAIT="0"):
         wait_until(lambda: len(jobs(redis_client)) >= len(expected))
         team.sql("insert into relay.outbox (sink, kind, payload) values ('jobs', 'SendReceipt', '[42]')")
         wait_until(lambda: 42 in numbers(redis_client))
@@ -101,7 +101,8 @@ def test_a_container_sets_a_bridge_up_and_follows_a_changed_answer(new_team, vol
         result = run_entrypoint(volume, ["run", "--drain"], variables | changes)
         assert result.returncode == 0, result.stderr
 
-    start(OUTBOX_RELAY_SEND="queue = 'first'")
+    answer = variables["OUTBOX_RELAY_SEND"]
+    start(OUTBOX_RELAY_SEND=answer.replace("'default'", "'first'"), OUTBOX_RELAY_SET="takeover_wait=0")
     new_team.sql(ADD_JOBS)
     start(OUTBOX_RELAY_SEND="queue = 'second'")
     assert [numbers(redis_client, queue) for queue in ("first", "second")] == [list(range(1, 21))] * 2
