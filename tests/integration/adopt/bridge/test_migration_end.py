@@ -233,6 +233,7 @@ def migrate_own_table(team, redis_url, setting):
         table = "jobs"
         sink = "jobs"
         run_at = "run_at"
+        done = "delete"
         native_workers = "remain"
         {setting}
     """)

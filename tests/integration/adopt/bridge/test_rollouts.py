@@ -17,7 +17,7 @@ from relay.process.table_readiness import TableReadiness
 from tests.harness.command import Command
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
-from tests.integration.adopt.bridge.conftest import ADD_JOBS, ADOPTION, JOBS, health, running
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, ADOPTION, JOBS, SINK_LINES, health, running
 from tests.servers.base import free_port, wait_until
 
 ROUTE = '[[routes]]\nkind = "*"\nsink = "jobs"\n'
@@ -111,7 +111,7 @@ def test_a_sink_with_another_order_gets_rows_only_if_it_goes_to_the_same_broker(
     team, config, redis_url, redis_client, other_redis, is_elsewhere
 ):
     team.sql(JOBS + ADD_JOBS)
-    config = config.replace('"sidekiq"', '"redis-stream"')
+    config = config.replace('"sidekiq"', '"redis-stream"').replace(SINK_LINES, "")
     first_config = config.partition("[adopt")[0]
     deploy(team, first_config)
     url = other_redis[0] if is_elsewhere else redis_url
@@ -127,7 +127,7 @@ def test_a_routed_table_stops_only_at_a_row_for_a_sink_that_goes_elsewhere(
 ):
     team.sql(JOBS + ADD_JOBS)
     url, client = other_redis
-    audit = '[sinks.audit]\ntype = "sidekiq"\nurl = "{}"\n'
+    audit = '[sinks.audit]\ntype = "sidekiq"\nurl = "{}"\nqueue = "default"\nretry = true\nactive_job = false\n'
     routes = ROUTE.replace("*", "Note") + '[[routes]]\nkind = "Audit*"\nsink = "audit"\n'
     config = config.replace('sink = "jobs"\n', "") + routes + audit.format(url)
     deploy(team, config)
