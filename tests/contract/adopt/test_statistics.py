@@ -34,6 +34,7 @@ MARKED = {"state": "status", "waiting": ["new"], "done": {"status": "sent"}}
 SHAPES = {
     "deleted": (KEY + BY_TIME, {}),
     "keys": (KEY + BY_TIME, {"key": "tenant", "order": ["run_at", "id"]}),
+    "ties": (KEY + BY_TIME, {"key": "tenant", "order": ["run_at"]}),
     "marked": (KEY + "create index on jobs (status, run_at, id)", MARKED),
     "trigger": (KEY + TRIGGER + BY_TIME + " where status = 'new'", MARKED),
     "composite id": (
@@ -99,7 +100,7 @@ def custom_adoption(outbox, settings):
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_custom_table(outbox, shape, statistics):
     indexes, settings = SHAPES[shape]
-    adoption = custom_adoption(outbox, settings)
+    adoption = custom_adoption(outbox, settings | {"message_id": "id"})  # A number takes the Python path.
     with autocommit(outbox.url) as conn:
         for sql in (TABLE + indexes, STATISTICS[statistics], BURST):
             conn.execute(sql)
