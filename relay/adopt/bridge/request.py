@@ -36,8 +36,12 @@ class Request:
         return re.search(r"(?i)\bdelete\b", str(self.answers.get("done") or self.facts.get(DONE))) is not None
 
     def unanswered(self, questions: Mapping[str, str]) -> dict[str, str]:
-        """Return the questions that are accepted neither by their own name nor by that of their fact."""
-        return {name: text for name, text in questions.items() if self.accepted.isdisjoint((name, fact_of(name).name))}
+        return {name: text for name, text in questions.items() if not self._accepts(name)}
+
+    def _accepts(self, question: str) -> bool:
+        # A condition reads the same in every zone, so whoever confirms it has not confirmed the zone.
+        is_part_of_fact = question != "time_zone"
+        return question in self.accepted or (is_part_of_fact and fact_of(question).name in self.accepted)
 
     def unaccepted(self, problems: Mapping[str, str]) -> dict[str, str]:
         return {code: text for code, text in problems.items() if code not in self.accepted}

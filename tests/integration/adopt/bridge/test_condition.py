@@ -64,7 +64,7 @@ def test_a_terminal_takes_only_a_typed_zone(team, sidekiq, redis_client):
     assert terminal.answer("finished_at is null and now() >= run_at") == Facts(f"{NEW_YORK} ... Rails")
     assert terminal.answer("y") == Facts("needs the name of a zone")
     assert terminal.answer("America/Gotham") == Facts("Gotham")
-    terminal.answer(NEW_YORK, "y", "y", "y", "n", "y")
+    terminal.answer(NEW_YORK, "y", "y", "y", "y")
     assert sent_of_two(team, redis_client, NEW_YORK) == [-2]
 
 
@@ -161,7 +161,7 @@ def test_the_times_that_the_relay_writes_get_the_typed_zone(team, sidekiq):
     done = "--done=finished_at = now(), seen_at = now() + interval '1 min', utc = timezone('utc', now())"
     terminal = team.dialogue(*sidekiq, done)
     assert terminal.screen == Facts(f"UTC ... {NEW_YORK}")
-    terminal.answer(NEW_YORK, "y", "y", "y", "n", "y")
+    terminal.answer(NEW_YORK, "y", "y", "y", "y")
     team.relay("run", "--drain")
     times = f"(finished_at at time zone '{NEW_YORK}') at time zone 'utc' = utc, seen_at - finished_at = '1 min'"
     assert team.sql(f"select distinct {times} from jobs") == [(True, True)]

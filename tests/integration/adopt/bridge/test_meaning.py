@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
-from tests.integration.adopt.bridge.conftest import JOBS
+from tests.integration.adopt.bridge.conftest import JOBS, SINK_OPTIONS
 
 OUTBOX = """create table outbox (id {id} primary key, event_type text, aggregate_id text, payload jsonb not null,
                                  priority int default 100, next_retry_at timestamptz, published_at timestamptz)"""
@@ -43,7 +43,7 @@ def test_a_whole_sidekiq_job_keeps_its_arguments_queue_options_and_time(team, re
 
 def test_payloads_of_which_only_some_are_whole_jobs_are_asked_about(team, redis_url):
     team.sql(JOBS + """insert into jobs (job_class, args) values ('A', '[1]'), ('A', '{"class": "A", "args": []}')""")
-    code, document = team.init("--sidekiq", redis_url)
+    code, document = team.init("--sidekiq", redis_url, *SINK_OPTIONS)
     assert (code, list(document["questions"])) == (2, ["body"])
 
 
@@ -89,8 +89,8 @@ def test_a_header_that_kafka_would_overwrite_is_reported(team, kafka):
 
 def test_a_required_worker_column_is_offered_as_the_class(team, redis_url):
     team.sql("create table jobs (id serial primary key, queue text, worker_name text not null, args json)")
-    assert team.init("--sidekiq", redis_url, "--accept=done")[1]["questions"].keys() == {"kind"}
-    team.init("--sidekiq", redis_url, "--accept=done,kind")
+    assert team.init("--sidekiq", redis_url, *SINK_OPTIONS, "--accept=done")[1]["questions"].keys() == {"kind"}
+    team.init("--sidekiq", redis_url, *SINK_OPTIONS, "--accept=done,kind")
     assert team.settings()["kind"] == "worker_name"
 
 

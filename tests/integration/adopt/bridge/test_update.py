@@ -132,7 +132,7 @@ def test_yes_does_not_accept_a_claim_at_a_terminal(team, sidekiq):
     team.sql(f"{JOBS} alter table jobs add locked_at timestamptz")
     terminal = team.dialogue(*sidekiq, LEASE, "--done=locked_at = now()")
     assert [terminal.screen, terminal.answer("y")] == [Facts("repeated_rows")] * 2
-    terminal.answer("finished_at = now()", "y", "y", "n", "y")
+    terminal.answer("finished_at = now()", "y", "y", "y")
     assert team.settings()["done"] == {"finished_at": "now()"}
 
 
