@@ -118,11 +118,17 @@ length(convert_from({value}, 'UTF8')) < 0
 
 -- name: has_local_column
 -- Whether one of these tables has a column with one of these names whose times have no zone.
-select exists (select from unnest(%(schemas)s::name[], %(tables)s::name[]) o (schema, name)
+select exists (select from unnest(%(schemas)s::name[], %(objects)s::name[]) o (schema, name)
                  join pg_namespace n on n.nspname = o.schema
                  join pg_class c on c.relnamespace = n.oid and c.relname = o.name
                  join pg_attribute a on a.attrelid = c.oid and a.attname = any (%(names)s::name[])
                 where a.atttypid in ('timestamp'::regtype, 'date'::regtype))
+
+-- name: has_function
+-- Whether one of these objects is a function that is not built into PostgreSQL.
+select exists (select from unnest(%(schemas)s::name[], %(objects)s::name[]) o (schema, name)
+                 join pg_namespace n on n.nspname = o.schema and n.nspname <> 'pg_catalog'
+                 join pg_proc p on p.pronamespace = n.oid and p.proname = o.name)
 
 -- name: local_zones
 -- The time zones other than UTC that a poller may get by default. A role that cannot change the table is no poller's.

@@ -218,7 +218,7 @@ def test_a_new_zone_warns_of_sql_with_the_former_one(team, sidekiq, redis_client
     where = "--where=finished_at is null and now() >= run_at"
     team.init(*sidekiq, where.replace("now()", "now() at time zone 'Asia/Tokyo'"), "--set=time_zone=Asia/Tokyo")
     assert Facts("still ... Asia/Tokyo") in team.init("--set=time_zone=UTC")[1]["warnings"]
-    team.init(where)
+    assert team.init(where, "--set=time_zone=UTC")[0] == 0
     assert sent_of_two(team, redis_client, "UTC") == [-2]
 
 

@@ -41,8 +41,13 @@ def _has_zoned_time(trial: Trial, comparison: str) -> bool:
 def _compares_local_time(trial: Trial, comparison: str) -> bool:
     """Judge SQL that cannot be evaluated by the types of the columns that it names, in any of its tables."""
     names = names_in(comparison)
-    if not names.isdisjoint(("zone", "timezone")) or not _has_zoned_time(trial, comparison):
+    if not names.isdisjoint(("zone", "timezone")):
         return False
-    schemas, tables = zip(trial.table, *qualified_names(comparison), strict=True)
-    params = {"schemas": list(schemas), "tables": list(tables), "names": list(names)}
-    return trial.conn.execute(statement("adopt/bridge_checks/has_local_column"), params).fetchone() == (True,)
+    schemas, objects = zip(trial.table, *qualified_names(comparison), strict=True)
+    params = {"schemas": list(schemas), "objects": list(objects), "names": list(names)}
+
+    def holds(check: str) -> bool:
+        return trial.conn.execute(statement(f"adopt/bridge_checks/{check}"), params).fetchone() == (True,)
+
+    # A function of the application may read the clock.
+    return holds("has_local_column") and (_has_zoned_time(trial, comparison) or holds("has_function"))
