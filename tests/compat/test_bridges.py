@@ -11,7 +11,7 @@ import tomlkit
 from tests.compat.deployment import Deployment
 from tests.compat.releases import DOCUMENTED, TOO_OLD, TREE, install
 from tests.integration.adopt.bridge.conftest import Team
-from tests.integration.adopt.bridge.test_pollers import POLLERS, Project
+from tests.integration.adopt.bridge.pollers import POLLERS, Project
 from tests.servers import forked
 from tests.servers.base import wait_until
 

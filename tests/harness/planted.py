@@ -129,9 +129,13 @@ TESTS = {
         "integration/adopt/bridge/test_condition.py",
         "test_a_terminal_takes_only_a_typed_zone",
     ),
-    "a repeated answer changes what a file means": (
+    "a file needs no zone": (
         "integration/adopt/bridge/test_condition.py",
-        "test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it",
+        "test_a_file_without_the_zone_gets_the_question",
+    ),
+    "a bridge ignores its old reader": (
+        "integration/adopt/sql_path/test_takeover.py",
+        "test_a_row_that_somebody_else_finishes_starts_the_wait_again",
     ),
     "a fixed time goes unnoticed": (
         "integration/adopt/bridge/test_condition.py",

@@ -11,7 +11,7 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("sql/adopt/comparison/debezium.sql", "age(s.catalog_xmin) < age(d.xmin)", "true")
     ],
     "a transfer resends rows that still wait": [
-        ("relay/adopt/polling/table_transfer.py", "if still_waiting or finished", "if finished")
+        ("sql/adopt/polling/sql_transfer.sql", " and bool_and(f.waits is not true)", "")
     ],
     "a transfer in steps resends rows that still wait": [
         ("relay/adopt/polling/transfer.py", 'adapter.has("unfinished")', "False")
@@ -51,11 +51,12 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("relay/commands/init/container.py", " or (has_consent and new_names)", "")
     ],
     "a condition ignores the poller's zone": [
-        ("relay/adopt/bridge/answers/time_zone.py", 'return str(keys["time_zone"])', 'return "UTC"')
+        ("relay/adopt/libraries/table_locks.py", 'if zone != "UTC":', "if False:")
     ],
-    "a repeated answer changes what a file means": [
-        ("relay/adopt/bridge/answers/rows.py", "if comparisons and follows_file(", "if False and follows_file(")
+    "a file needs no zone": [
+        ("relay/adopt/libraries/table.py", "if options.time_zone or self._zone", "if True or self._zone")
     ],
+    "a bridge ignores its old reader": [("relay/adopt/polling/takeover.py", "if was_finished or not", "if not")],
     "a fixed time goes unnoticed": [
         ("relay/adopt/bridge/checks/fixed_times.py", "if _is_suspect(", "if False and _is_suspect(")
     ],

@@ -33,6 +33,8 @@ CORE = (
     "integration/adopt/sql_path/test_fallback.py::test_an_unrouted_row_of_a_table_with_a_trigger_stays",
     "integration/adopt/sql_path/test_fallback.py::test_an_unfinished_cutover_gets_its_record_of_moves",
     "integration/adopt/sql_path/test_message_ids.py::test_the_formula_never_changes",
+    "integration/adopt/sql_path/test_message_ids.py::test_different_events_get_different_ids",
+    "integration/adopt/sql_path/test_same_messages.py::test_both_paths_write_the_same_messages",
     *_files("integration/adopt/cutover", "head_start rollback"),
     *_files("contract/adopt", "solid_queue table"),
     "e2e/test_cli_cutover.py::test_jobs_move_by_share_and_come_back",

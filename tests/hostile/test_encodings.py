@@ -7,36 +7,16 @@ database has not, a person's command that prints what was written.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from uuid import uuid4
 
 import psycopg
 import pytest
 
-from relay import migrate
 from sinks import memory
 from sinks.base import Message, Reject
 from tests.harness.command import Command
+from tests.harness.encodings import database_in
 from tests.harness.served import Served
-from tests.servers.postgres import with_database
-
-
-@contextmanager
-def database(server: str, encoding: str) -> Iterator[str]:
-    """A database in an encoding, with the relay's schema: its comments hold characters that not every one has."""
-    name = f"test_{uuid4().hex[:16]}"
-    with psycopg.connect(server, autocommit=True) as conn:
-        options = f"template template0 encoding '{encoding}' lc_collate 'C' lc_ctype 'C'"
-        conn.execute(f"create database {name} {options}".encode())
-    url = with_database(server, name)
-    try:
-        with psycopg.connect(url) as conn:
-            migrate(conn)
-        yield url
-    finally:
-        with psycopg.connect(server, autocommit=True) as conn:
-            conn.execute(f"drop database {name} with (force)".encode())
 
 
 @pytest.fixture(autouse=True)
@@ -56,7 +36,7 @@ def test_a_text_that_cannot_be_read_is_one_messages_fault(
 ) -> None:
     bad = BAD[encoding]
     readable = encoding == "LATIN1"
-    with database(postgres, encoding) as url, Served(url, {"main": {"type": "memory", "order": order}}) as served:
+    with database_in(postgres, encoding) as url, Served(url, {"main": {"type": "memory", "order": order}}) as served:
         ids = []
         with psycopg.connect(url, autocommit=True, client_encoding="SQL_ASCII") as conn:
             for kind, key, payload, headers in [
@@ -92,7 +72,7 @@ def test_a_reason_with_characters_that_the_database_lacks_is_written_all_the_sam
     def refuse(message: Message) -> Reject:
         return Reject("\N{SNOWMAN} \N{LATIN SMALL LETTER E WITH ACUTE}")
 
-    with database(postgres, "LATIN1") as url, Served(url, {"main": {"type": "memory"}}) as served:
+    with database_in(postgres, "LATIN1") as url, Served(url, {"main": {"type": "memory"}}) as served:
         memory.intercept("main", refuse)
         (row,) = served.sql("insert into relay.outbox (kind, payload) values ('made', '1') returning id")
         served.work([row[0]])

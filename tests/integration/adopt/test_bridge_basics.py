@@ -14,6 +14,7 @@ from tests.harness.redis_sinks import jobs
 from tests.servers.base import wait_until
 
 UNSENT = "select id from events where published_at is null order by id"
+SIDEKIQ = {"type": "sidekiq", "queue": "default", "retry": True, "active_job": False}
 NEVER_SETTLES = """
 import threading
 from relay.claims.queue import Queue
@@ -27,7 +28,7 @@ def table(outbox):
 
 
 def test_rows_become_sidekiq_jobs_once_although_the_relay_is_killed(outbox, table, redis_url, redis_client):
-    table.configure({"main": {"type": "sidekiq", "url": redis_url}}, order="none", batch_messages=10)
+    table.configure({"main": SIDEKIQ | {"url": redis_url}}, order="none", batch_messages=10)
     outbox.sql("insert into events (kind, payload) select 'MailJob', json_build_array(n) from generate_series(1, 50) n")
     outbox.patch_relays(NEVER_SETTLES)
     with outbox.relay() as relay:
@@ -45,7 +46,7 @@ def test_rows_become_sidekiq_jobs_once_although_the_relay_is_killed(outbox, tabl
 
 def test_json_in_a_text_column_does_not_arrive_as_a_string(outbox, table, redis_url, redis_client):
     outbox.sql("alter table events alter payload drop default, alter payload type text")
-    table.configure({"main": {"type": "sidekiq", "url": redis_url}}, order="none")
+    table.configure({"main": SIDEKIQ | {"url": redis_url}}, order="none")
     outbox.sql("insert into events (kind, payload) values ('MailJob', '[1, 2]')")
     outbox.run_relay("run", "--drain")
     assert [job["args"] for job in jobs(redis_client)] == [[1, 2]]

@@ -21,7 +21,9 @@ ADOPTION = {
 }  # fmt: skip
 ADD = "insert into events select from generate_series(1, %s)"
 
-oldest_and_newest = pytest.mark.parametrize("postgres", [OLDEST_VERSION, DEFAULT_VERSION], indirect=True)
+oldest_and_newest = pytest.mark.parametrize(
+    "postgres", [pytest.param(OLDEST_VERSION, marks=pytest.mark.system), DEFAULT_VERSION], indirect=True
+)
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from relay.config.load import load
 from relay.errors import ConfigError
 from tests.harness.command import Command, configured
-from tests.hostile.test_encodings import database
+from tests.harness.encodings import database_in
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import ADD, TABLE, oldest_and_newest
 from tests.servers.base import autocommit, wait_until
@@ -148,7 +148,7 @@ def test_an_infinite_time_does_not_stop_the_setup(outbox, tmp_path):
 @pytest.mark.parametrize("column", ["id", "kind", "key", "payload", "headers"])
 def test_a_byte_that_is_not_text_keeps_only_its_row(postgres, start, tmp_path, encoding, byte, column):
     with (
-        database(postgres, encoding) as url,
+        database_in(postgres, encoding) as url,
         psycopg.connect(url, autocommit=True, client_encoding="SQL_ASCII") as conn,
     ):
         conn.execute("insert into relay.sinks (name) values ('main')")
