@@ -13,6 +13,7 @@ from tests.compat.deployment import Deployment
 from tests.compat.releases import DOCUMENTED, TREE, install
 from tests.harness.examples import Example
 from tests.harness.markdown import BLOCK
+from tests.integration.adopt.bridge.conftest import JOB_OPTIONS
 from tests.servers.postgres import new_database
 
 pytestmark = pytest.mark.timeout(600)
@@ -122,7 +123,8 @@ def test_jobs(release, database_url, tmp_path):
 
 def test_a_bridge_to_sidekiq(release, database_url, redis_url, redis_client, tmp_path):
     variables = {"RELAY_DATABASE_URL": database_url, "REDIS_URL": redis_url}
-    example = Example("bridge-to-sidekiq", tmp_path, source=release.source, **variables)
+    upgrade_step = {'now()" --yes': f'now()" --send "{JOB_OPTIONS}" --set takeover_wait=0 --yes'}
+    example = Example("bridge-to-sidekiq", tmp_path, upgrade_step, source=release.source, **variables)
     assert example.run(*example.commands).count("[43]\n") == 1
     (job,) = redis_client.lrange("queue:default", 0, -1)
     assert b'"args":[42]' in job.replace(b" ", b"")

@@ -13,6 +13,7 @@ import click
 import griffe
 import psycopg
 import pytest
+import tomlkit
 
 import relay.cli
 from relay.commands import docs
@@ -25,10 +26,7 @@ from tests.harness.examples import commands
 TOML = re.compile(r"^ *```toml\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 SETTINGS_WITHOUT_EXAMPLE = {
     "keys of order without it": '[sinks.a]\ntype = "memory"\nshards = 8\nstrict = true\nafter_dead = "block"',
-    "adoption": (
-        '[adopt.a]\nlibrary = "table"\ntable = "t"\nkind = "kind"\nrun_at = "run_at"\nhead_start_by = "delay"\n'
-        'done = "delete"'
-    ),
+    "adoption": '[adopt.a]\nlibrary = "table"\ntable = "t"\nkind = "kind"\nrun_at = "run_at"\nhead_start_by = "delay"',
 }
 PROBED = ("command_line", "configurations", "packaging", "log_codes", "monitoring", "dashboard_routes", "doctor_codes")
 """The kinds of names that `probe.py` finds."""
@@ -62,7 +60,20 @@ def corpus(source):
         found |= {f"{name} {number}": block for number, block in enumerate(TOML.findall(text))}
     for pattern in ("relay/**/starter.toml", "docker/relay.toml", "examples/*/*.toml"):
         found |= {str(file.relative_to(source)): file.read_text() for file in source.glob(pattern)}
-    return found
+    return {name: with_required_lines(text) if "[adopt." in text else text for name, text in found.items()}
+
+
+def with_required_lines(text):
+    """A configuration after the changelog's steps for custom tables, which 1.25.2 accepts too."""
+    document = tomlkit.parse(text)
+    for adoption in document["adopt"].values():
+        if adoption.get("library") == "table":
+            adoption.setdefault("done", "delete")
+        sink = document.get("sinks", {}).get(adoption.get("sink"), {})
+        if sink.get("type") == "sidekiq" and adoption.get("native_workers") == "none":
+            for name, value in {"queue": "{header.queue:default}", "retry": True, "active_job": False}.items():
+                sink.setdefault(name, value)
+    return document.as_string()
 
 
 def lost_probed_names(release, folder):

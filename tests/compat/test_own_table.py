@@ -45,8 +45,8 @@ def test_it_keeps_its_share_its_head_start_and_its_rollback(release, database_ur
         wait_until(lambda: deployment.count("head_starts", "ends[1] > now()"), what="a head start")
         deployment.sql(ADD, 101, 200)
         wait_until(lambda: deployment.count("ledger") > delivered + 10, what="deliveries with the release's trigger")
+    assert deployment.sql(TRIGGER) == trigger, "a relay replaces no trigger"
     assert "head start" not in deployment.must(TREE, "cutover", "set", "jobs", "50").stderr
-    assert deployment.sql(TRIGGER) == trigger or release.schema < 41, "only an early trigger is replaced"
     for command in ("run --drain", "verify jobs", "cutover rollback jobs --yes", "cutover set jobs 50", "run --drain"):
         deployment.must(TREE, *command.split())
     again = deployment.sql("select headers ->> 'native_id' from relay.outbox order by 1")

@@ -92,7 +92,7 @@ class RedisBroker(Broker):
     def configuration(self) -> str:
         url = self._proxy.url(self._server.url)
         if self.name == "jobs":
-            return section("jobs", type="sidekiq", url=url, queue="jobs")
+            return section("jobs", type="sidekiq", url=url, queue="jobs", retry=True, active_job=False)
         order = "key" if self.ordered else "none"
         return section(self.name, type="redis-stream", url=url, stream=self.name, order=order)
 
