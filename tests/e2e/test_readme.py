@@ -21,6 +21,7 @@ from tests.harness.command import Command
 from tests.harness.examples import BLOCK, REDIS_URL, ROOT, commands
 from tests.harness.installations import build_wheel
 from tests.harness.redis_sinks import entries, jobs
+from tests.integration.adopt.bridge.conftest import JOB_OPTIONS
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_cluster
 from tests.servers.redis import find_redis, run_redis
@@ -90,7 +91,7 @@ def test_the_quick_start_bridges_a_table_from_a_wheel_in_the_readers_folder(tmp_
         script = [
             f"createdb shop && psql shop -c {shlex.quote(table + row)}",
             setup.replace("'.[", f"'{wheel}["),
-            f"echo y | {init.replace(REDIS_URL, broker.url)}",
+            f"echo y | {init.replace(REDIS_URL, broker.url)} --send {shlex.quote(JOB_OPTIONS)}",
             f"psql shop -c {shlex.quote(insert)}",
             f"{run} --drain",
         ]
