@@ -98,6 +98,7 @@ def test_the_ledger_adds_up_with_timeouts_and_stops_at_random_moments(outbox, ex
         write(outbox, chance.choice(TRANSFERS), chance.uniform(0, 0.4), chance.uniform(0, 0.4))
         for _ in range(transfers)
     ]
+    events = []
     for _ in range(stops):
         left = outbox.count()
         with outbox.relay("--grace", f"{chance.uniform(0, 0.3):.3f}s") as relay:
@@ -105,8 +106,11 @@ def test_the_ledger_adds_up_with_timeouts_and_stops_at_random_moments(outbox, ex
             time.sleep(chance.uniform(0, 0.4))
             relay.signal(signal.SIGTERM)
             assert relay.exit_code(60) == 0
-    with outbox.relay():
+            events += relay.events()
+    with outbox.relay() as relay:
         outbox.wait_until_empty(timeout=800)
+        events += relay.events()
+    print(*events, sep="\n")
     failed = dead(outbox)
     assert entries(outbox) == {number: [-5, 5] for number in jobs if number not in failed}
     assert set(failed.values()) == {(2, "timed out after 0.4 s")}
