@@ -170,7 +170,7 @@ NATIVES = {
         "attempts = 2",
         "update jobs j set state = 'new' where state = 'busy'",
         {"table": "jobs", "kind": "type", "key": "account", "run_at": "run_at", "attempts": "attempts"}
-        | {"state": "state", "waiting": ["new"], "running": ["busy"], "order": ["id"]},
+        | {"state": "state", "waiting": ["new"], "running": ["busy"], "order": ["id"], "done": "delete"},
         ordered=True,
     ),
 }
