@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
-from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, Team
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, SINK_OPTIONS, Team
 from tests.servers.debian import debian_root, loaded
 from tests.servers.packages import run_quietly
 from tests.servers.postgres import new_cluster
@@ -55,7 +55,9 @@ def test_a_bridge_is_installed_delivers_and_erases(fips_url, tmp_path, redis_url
             team.sql("select md5('')")
         team.sql(JOBS + ADD_JOBS)
         team.relay("migrate")
-        assert team.init("--sidekiq", redis_url, "--set=sink.history=1d")[0] == 0
+        assert (
+            team.init("--sidekiq", redis_url, *SINK_OPTIONS, "--set=sink.history=1d", "--set=takeover_wait=0")[0] == 0
+        )
         team.sql("select relay.make_history_table('jobs', (now() at time zone 'UTC')::date)")
         team.relay("run", "--drain")
         assert redis_client.llen("queue:default") == 20
