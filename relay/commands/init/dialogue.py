@@ -35,7 +35,8 @@ REQUESTS: Final = {
 }
 """What to enter, by the name of the fact, or by the type of the sink for the message."""
 YES: Final = ("y", "yes")
-ZONE_REQUEST: Final = "This question needs the name of a zone. Enter the zone, such as UTC or Europe/Oslo"
+ZONE_REQUEST: Final = "Enter the zone, such as UTC or Europe/Oslo"
+ZONE_REMINDER: Final = f"This question needs the name of a zone. {ZONE_REQUEST}"
 ACTIVE_JOB_QUESTION: Final = (
     "Are the classes Active Job classes (subclasses of ApplicationJob), and not plain Sidekiq jobs?"
 )
@@ -150,7 +151,7 @@ class Dialogue:
         guesses = {} if fact is DONE else request.unanswered(examination.guesses(fact))
         doubts = request.unanswered({name: doubt.text for name, doubt in examination.doubts(fact).items()})
         if zone_question := doubts.pop("time_zone", None):
-            yield Question(f"{zone_question} Enter the zone, such as UTC or Europe/Oslo", (), ZONE_REQUEST)
+            yield Question(f"{zone_question} {ZONE_REQUEST}", (), ZONE_REMINDER)
         for name, texts in guesses.items():
             value = examination.draft.value_of(name)
             proposal = f" The proposal is: --set {name}={value}." if name in HIDDEN_SETTINGS else ""
@@ -198,7 +199,7 @@ class Dialogue:
         """Read answers until one agrees, changes the proposal, or goes back. Without a question, none can agree."""
         request = f"Enter {self._wanted(fact)}"
         prompt = question.text if question else request
-        asks_for_zone = question is not None and question.reminder == ZONE_REQUEST
+        asks_for_zone = question is not None and question.reminder == ZONE_REMINDER
         while True:
             answer = _read(prompt)
             word = answer.lower()

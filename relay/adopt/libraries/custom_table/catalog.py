@@ -107,7 +107,7 @@ def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> De
     ).fetchone()
     if table_row is None:
         return None
-    oid = table_row[0]
+    oid, is_table, has_row_security, referenced_by, rules, has_custom_casts, has_system_columns = table_row
 
     def rows(name: str) -> list[Any]:
         return conn.execute(statement(f"adopt/libraries/custom_table/catalog/{name}"), {"oid": oid}).fetchall()
@@ -116,7 +116,6 @@ def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> De
     indexes = [Index(*row) for row in rows("indexes")]
     checks = [Check(*row) for row in rows("checks")]
     triggers = [source for (source,) in rows("notifying_triggers")]
-    _, is_table, has_row_security, referenced_by, rules, has_custom_casts, has_system_columns = table_row
     return Definition(
         is_table, has_row_security, referenced_by, rules, has_custom_casts, has_system_columns, columns, indexes,
         checks, triggers,
