@@ -43,9 +43,10 @@ COMMITS = {
     52: "d7e9fb0",
     53: "7dfe9d8",
     54: "a8f3a36",
+    55: "31ac0d6",
 }
 """The commit of each release, by its schema version."""
-CANDIDATES = {51, 52, 53, 54}
+CANDIDATES = {51, 52, 53, 54, 55}
 """The schemas that only a release candidate has had."""
 _RELEASES = {"1.24.3": (50, "657ba02")} | {schema: (schema, commit) for schema, commit in COMMITS.items()}
 RELEASES = dict(sorted(_RELEASES.items(), key=lambda item: item[1][0]))
