@@ -57,8 +57,7 @@ class HeadStart:
                 "workers_remain": adoption.workers_remain,
                 "checks": head_start.checks_of(adoption),
                 "condition": claim_condition.digest(adoption) if method == "condition" else None,
-                # An id that is not valid UTF-8 cannot be a parameter.
-                "skipped": [job_id.encode(errors="replace").decode() for job_id in published_ids],
+                "skipped": list(published_ids),
             }
             renew = statement("adopt/cutover/head_start/renew")
             ((is_deferred,),) = self._database.query(renew, {**names(adoption), **params})

@@ -33,7 +33,7 @@ from relay.adopt.libraries.custom_table.serial_ids import serial_id_warning
 from relay.adopt.libraries.custom_table.trials.trial import Trial
 from relay.adopt.libraries.custom_table.trials.zones import zone_dependent_comparison
 from relay.adopt.libraries.custom_table.versions import next_version, version_columns
-from relay.adopt.libraries.custom_table.write_order import find_write_order, tie_position
+from relay.adopt.libraries.custom_table.write_order import find_write_order, sorts_keys_by_creation, tie_position
 from relay.adopt.libraries.sql_text import parenthesized
 from relay.adopt.libraries.table_locks import enter_zone
 from relay.adopt.library import HeadStartMethod, Library, Place, Tables, TimeColumn, identifier, is_due
@@ -204,10 +204,11 @@ class Table(Library):
 
     def _ignore_unfit_settings(self, conn: psycopg.Connection[Any]) -> None:
         configured = self._configured_options
+        settings = optional_settings(self.place)
+        if self.definition and sorts_keys_by_creation(self.definition, configured):
+            settings = tuple(setting for setting in settings if setting != "created_at")
         ignored = tuple(
-            setting
-            for setting in optional_settings(self.place)
-            if not fits_table(conn, self.table, self._column_types, configured, setting)
+            setting for setting in settings if not fits_table(conn, self.table, self._column_types, configured, setting)
         )
         if ignored != self._ignored_settings:
             self._ignored_settings = ignored
@@ -497,11 +498,15 @@ class Table(Library):
         if not self.has_system_columns:
             return []
         types = self.installed.get(self.table, {})
-        sorted_types = [types.get(source, "") for source in self.sql.options.sorting if isinstance(source, str)]
+        columns = [source for source in self.sql.options.sorting if isinstance(source, str)]
+        exact_times = [identifier("t", column) for column in columns if _EXACT_TIME.match(types.get(column, ""))]
+        transaction: Composable = part("write_transaction")
         # Rows that tie to the microsecond are from one transaction, whose savepoints have transaction ids of their own.
-        if any(map(_EXACT_TIME.match, sorted_types)):
-            return [part("write_position")]
-        return [part("write_transaction"), part("write_position")]
+        # A whole second is rather a scheduled time, or comes from a coarse clock.
+        if exact_times:
+            are_whole = AND.join(part("is_whole_second", time) for time in exact_times)
+            transaction = part("only_if", transaction, condition=are_whole)
+        return [part("falling", transaction), part("write_position")]
 
     def _due_soon(self) -> Composable:
         """Return an upper bound of `run_at` at which an index scan can stop, so that it skips the scheduled jobs."""

@@ -29,8 +29,8 @@ class Takeover:
         self.reason: str | None = None
         """Why the due rows wait, for an operator; None if no row is due."""
         self._adoption = adoption
-        self._marks: dict[str, str] = {}
-        """The values of the columns of `done` in each watched row, by its id."""
+        self._marks: dict[str, str | None] = {}
+        """A hash of the columns that the condition reads in each watched row, by its id."""
         self._quiet_since = 0.0
         self._has_seen_reader = False
         self._logged_reason: str | None = None
@@ -48,7 +48,7 @@ class Takeover:
         """Read the due rows, and end the wait if nobody has finished one for long enough."""
         table = Table.of(self._adoption.adapter)
         former_marks = self._marks
-        was_finished = bool(former_marks) and self._read(conn, "watched_rows", list(former_marks)) != former_marks
+        was_finished = bool(former_marks) and self._is_any_finished(conn)
         self._marks = self._read(conn, "due_rows", [])
         self._has_seen_reader |= was_finished
         if was_finished or not former_marks:
@@ -60,16 +60,22 @@ class Takeover:
             self._logged_reason = self.reason
             log.warning("rows wait", code="bridge_waits", adoption=self._adoption.name, reason=self.reason)
 
+    def _is_any_finished(self, conn: psycopg.Connection[Any]) -> bool:
+        """Return whether a watched row is gone, or a write has ended its waiting. Mere expiry writes nothing."""
+        marks_now = self._read(conn, "watched_rows", list(self._marks))
+        is_any_gone = marks_now.keys() != self._marks.keys()
+        return is_any_gone or any(mark not in (None, self._marks.get(row)) for row, mark in marks_now.items())
+
     def _explanation(self, wait_s: float) -> str:
         rule = f"this new bridge starts once rows have been due for {wait_s:g} s without anybody else finishing one"
         if self._has_seen_reader:
             return f"something else has finished rows, so stop the table's old reader: {rule}"
         return f"the table's old reader may still run: {rule}"
 
-    def _read(self, conn: psycopg.Connection[Any], name: str, ids: list[str]) -> dict[str, str]:
+    def _read(self, conn: psycopg.Connection[Any], name: str, ids: list[str]) -> dict[str, str | None]:
         table = Table.of(self._adoption.adapter)
-        # A row that has only expired is not finished, so the condition cannot tell.
-        columns = COMMA.join([TRUE, *map(raw, table.options.changes)])
+        names = sorted(name for name in table.options.condition_columns if name in table.sql.types)
+        columns = COMMA.join([TRUE, *map(raw, names)])
         query = _sql(name, **table.names(), columns=columns)
         params = {**take_params(self._adoption), "ids": ids, "limit": WATCHED_ROWS}
         return dict(read_rows(conn, self._adoption, query, params))

@@ -26,6 +26,8 @@ class Column(NamedTuple):
     """How the sequence that fills the column hands out its numbers; None if no sequence fills it."""
     is_readable: bool = True
     """Whether the connected role may select the column."""
+    is_computed: bool = False
+    """True if reading the column computes it, as in a view."""
 
     @property
     def is_numbered(self) -> bool:

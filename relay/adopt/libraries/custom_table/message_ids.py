@@ -10,7 +10,7 @@ from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import Column, Definition
 from relay.adopt.libraries.custom_table.checks import JSON_TYPES, TIMES
 from relay.adopt.libraries.custom_table.fragments import COMMA, Fragments, literal, raw
-from relay.adopt.libraries.custom_table.options import TableOptions, columns_of
+from relay.adopt.libraries.custom_table.options import TableOptions
 from relay.basics.statements import statement
 
 
@@ -31,13 +31,14 @@ def row_facts(table: tuple[str, str], definition: Definition, sql: Fragments, *,
     own_id = definition.columns.get(options.message_id) if isinstance(options.message_id, str) else None
     if own_id and own_id.not_null and own_id.type == "uuid":
         return SQL("null::text")
-    columns = [column for column in definition.columns.values() if _tells_events_apart(column, options)]
+    columns = [column for column in definition.columns.values() if _tells_events_apart(column, sql)]
     may_repeat = _may_repeat_rows(definition, sql)
     version: Composable = SQL("null")
     if may_repeat:
         version = _sql("row_version" if has_versions else "time_of_move")
     # Only a row that stays in its table can be marked as unsent again.
-    stand_in = _sql("server_start" if options.changes and not may_repeat else "time_of_move")
+    can_keep_id = bool(options.changes) and has_versions and not may_repeat
+    stand_in = _sql("life_of_table" if can_keep_id else "time_of_move")
     times = [raw(column.name) for column in columns if column.type in TIMES]
     facts = _sql(
         "row_facts",
@@ -51,29 +52,37 @@ def row_facts(table: tuple[str, str], definition: Definition, sql: Fragments, *,
     return sql.in_utc(facts)
 
 
-def _tells_events_apart(column: Column, options: TableOptions) -> bool:
-    # The body is hashed as it is sent. Other documents can be large, and are no versions.
-    is_content = column.name == options.body or column.type in (*JSON_TYPES, "bytea")
-    if column.name in options.id_parts:
+def _tells_events_apart(column: Column, sql: Fragments) -> bool:
+    options = sql.options
+    if column.name in sql.id_columns():
         return True
-    return column.is_readable and not is_content and not _records_sending(column, options)
+    # The body is hashed as it is sent. A computed column can fail, although no setting names it.
+    if column.name == options.body or column.is_computed or not column.is_readable:
+        return False
+    if column.name in options.condition_columns and column.name != options.attempts:
+        return True
+    # Other documents can be large.
+    is_document = column.type in (*JSON_TYPES, "bytea")
+    return not is_document and not _records_sending(column, options)
 
 
 def _records_sending(column: Column, options: TableOptions) -> bool:
     """Return whether a column is known to say only how sending went. An unknown name may stand for `updated_at`."""
-    if column.name in (options.state, options.attempts):
+    if column.name == options.attempts:
         return True
-    sources = (options.run_at, options.locked_until, *options.conditions)
-    if column.name not in options.changes or any(column.name in columns_of(source) for source in sources):
-        return False
     name = words.plain(column.name)
-    return bool(words.meaning_of_mark(name) or name in words.ATTEMPTS or words.ERROR.search(name))
+    is_known = words.meaning_of_mark(name) or name in words.ATTEMPTS or words.ERROR.search(name)
+    return column.name in options.changes and bool(is_known)
 
 
 def _may_repeat_rows(definition: Definition, sql: Fragments) -> bool:
     """Return whether the application chooses a unique key, so that an insert or an upsert can repeat an earlier row."""
-    keys = [sql.id_columns(), *definition.unique_keys()]
-    return not all(any(definition.columns[name].is_numbered for name in key) for key in keys)
+    if not definition.is_table:
+        # The catalog does not show the keys behind a view.
+        return True
+    numbered_columns = {name for name, column in definition.columns.items() if column.is_numbered}
+    keys = [sql.id_columns(), *(index.columns for index in definition.indexes if index.is_unique)]
+    return any(numbered_columns.isdisjoint(key) for key in keys)
 
 
 def _sql(name: str, **parts: Composable) -> Composed:

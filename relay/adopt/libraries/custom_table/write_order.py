@@ -62,6 +62,11 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
     )
 
 
+def sorts_keys_by_creation(definition: Definition, options: TableOptions) -> bool:
+    """Return whether the order within a key rests on the setting `created_at`."""
+    return bool(options.key) and not options.order and options.created_at in _default_order(definition, options)
+
+
 def tie_position(definition: Definition, options: TableOptions) -> int | None:
     """Return the number of sort keys after which the order of writing breaks ties; None if it need not.
 
@@ -70,11 +75,15 @@ def tie_position(definition: Definition, options: TableOptions) -> int | None:
     """
     sort_keys = list(options.sorting)
     last_column = definition.columns.get(str(sort_keys[-1]))
-    if last_column and last_column.name in options.id_parts and last_column.type in _RANDOM_TYPES:
+    if last_column and last_column.name in options.id_parts and _may_be_random(last_column):
         sort_keys.pop()
     if not sort_keys or definition.is_unique([key for key in sort_keys if isinstance(key, str)]):
         return None
     return len(sort_keys) if _is_time(definition, options, sort_keys[-1]) else None
+
+
+def _may_be_random(id_column: Column) -> bool:
+    return id_column.type in _RANDOM_TYPES and not _TIME_BASED_UUID.search(id_column.default or "")
 
 
 def _is_time(definition: Definition, options: TableOptions, source: Source) -> bool:

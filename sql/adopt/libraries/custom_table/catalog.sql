@@ -55,8 +55,10 @@ select a.attname::text, quote_ident(a.attname), format_type(a.atttypid, null), a
          -- A foreign key gets its value from the application, even if it was declared as serial.
          where not exists (select from pg_constraint f where f.conrelid = a.attrelid and f.contype = 'f' and a.attnum = any (f.conkey))
          limit 1) as sequence,
-       has_column_privilege(a.attrelid, a.attnum, 'select') as is_readable
+       has_column_privilege(a.attrelid, a.attnum, 'select') as is_readable,
+       c.relkind = 'v' or a.attgenerated = 'v' as is_computed
   from pg_attribute a
+  join pg_class c on c.oid = a.attrelid
   left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
  where a.attrelid = %(oid)s and a.attnum > 0 and not a.attisdropped
  order by a.attnum

@@ -19,8 +19,9 @@ rtrim((current_database(), {schema}, {table}, {version}, case when num_nonnulls(
 -- Each write changes this, but a failover does not.
 t.xmin
 
--- name: server_start
-pg_postmaster_start_time()
+-- name: life_of_table
+-- A table that is truncated, or dropped and created again, gets a new file, and may number its rows from 1 again.
+concat_ws(' ', pg_postmaster_start_time(), pg_relation_filenode(t.tableoid))
 
 -- name: time_of_move
 now()

@@ -113,7 +113,10 @@ now() at time zone %(time_zone)s
 t.cmin::text::bigint, t.ctid
 
 -- name: write_transaction
-age(t.xmin) desc
+age(t.xmin)
+
+-- name: is_whole_second
+{value} = date_trunc('second', {value})
 
 -- name: works
 ({candidates} and {value} <> all ({failing}::text[]))

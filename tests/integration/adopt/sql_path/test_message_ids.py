@@ -17,7 +17,7 @@ from tests.harness.sql_path import OLD_HASH
 from tests.harness.temporary_roles import role
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import ADD, ADOPTION, TABLE, oldest_and_newest
-from tests.servers.base import autocommit
+from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import new_cluster
 
 both_paths = pytest.mark.parametrize("path", ["sql", "python"])
@@ -30,11 +30,16 @@ def ids(outbox):
     return [message_id for (message_id,) in outbox.sql("select message_id from relay.outbox order by id")]
 
 
+def send(outbox, mover, total):
+    """On a slow machine, a row that is reset can lie below the scan floor until the next full scan."""
+    wait_until(lambda: drain(mover) or outbox.count() >= total, timeout=60)
+
+
 def send_after_each(outbox, mover, *changes):
     """Return the id that the table's only row gets after each change."""
-    for change in changes:
+    for total, change in enumerate(changes, 1):
         outbox.sql(change)
-        drain(mover)
+        send(outbox, mover, total)
     assert outbox.count() == len(changes)
     return ids(outbox)
 
@@ -107,17 +112,51 @@ def test_a_product_that_returns_to_an_earlier_value_gets_a_new_id(outbox, start,
 
 
 @pytest.mark.parametrize(
-    "key",
+    ("columns", "index"),
     [
-        "product int primary key, id int generated always as (product) stored unique",
-        "id serial primary key, product int unique",
+        ("product int primary key, id int generated always as (product) stored unique", "(product)"),
+        ("id serial primary key, product int", "(product)"),
+        ("id serial primary key, product int", "(abs(product))"),
+        ("id serial primary key, product int", "(product) where product > 0"),
     ],
 )
-def test_an_upsert_of_an_earlier_value_gets_a_new_id(outbox, start, key):
-    outbox.sql(f"create table events ({key}, created_at timestamptz default now(), {STATUS_COLUMNS})")
-    upsert = "on conflict (product) do update set payload = excluded.payload, status = 'new'"
+def test_an_upsert_of_an_earlier_value_gets_a_new_id(outbox, start, columns, index):
+    outbox.sql(f"create table events ({columns}, created_at timestamptz default now(), {STATUS_COLUMNS})")
+    outbox.sql(f"create unique index on events {index}")
+    upsert = f"on conflict {index} do update set payload = excluded.payload, status = 'new'"
     changes = [f"""insert into events (product, payload) values (7, '"{value}"') {upsert}""" for value in "aba"]
     assert len(set(send_after_each(outbox, start(**BY_STATUS), *changes))) == 3
+
+
+@both_paths
+def test_rows_that_differ_only_in_an_id_inside_a_document_get_different_ids(outbox, start, path):
+    outbox.sql("create table events (doc jsonb not null, created_at timestamptz default now())")
+    outbox.sql("""insert into events (doc) values ('{"id": "1", "args": [5]}'), ('{"id": "2", "args": [5]}')""")
+    drain(start(path=path, **BARE, id={"sql": "doc ->> 'id'"}, body={"sql": "doc -> 'args'"}, done="delete"))
+    assert len(set(ids(outbox))) == 2
+
+
+def test_a_table_that_is_truncated_and_numbered_again_repeats_no_id(outbox, start):
+    outbox.sql(f"create table events (id serial primary key, {STATUS_COLUMNS})")
+    add = "insert into events default values"
+    assert len(set(send_after_each(outbox, start(**BY_STATUS), add, f"truncate events restart identity; {add}"))) == 2
+
+
+@pytest.mark.parametrize("change", ["status = 'retry'", """status = 'new', plan = '{"at": "2021-01-01Z"}'"""])
+def test_another_value_that_the_condition_reads_gives_a_new_id(outbox, start, change):
+    outbox.sql(
+        f"create table events (id serial primary key, at timestamptz default now(), plan jsonb, {STATUS_COLUMNS})"
+    )
+    mover = start(**BY_STATUS, where="(plan ->> 'at')::timestamptz <= now()")
+    changes = ["""insert into events (plan) values ('{"at": "2020-01-01Z"}')""", f"update events set {change}"]
+    assert len(set(send_after_each(outbox, mover, *changes))) == 2
+
+
+def test_a_computed_column_that_fails_cannot_stop_the_bridge(outbox, start):
+    outbox.sql(f"{TABLE}; alter table events add ratio int generated always as (1 / (id - 1)) virtual")
+    outbox.sql(ADD, 2)
+    drain(start())
+    assert len(set(ids(outbox))) == 2
 
 
 def test_the_id_follows_the_body_that_the_file_has_now(outbox, start):
@@ -133,10 +172,7 @@ def test_a_row_whose_status_alone_is_reset_keeps_its_id(outbox, start, path, cre
     outbox.sql(f"create table events (id bigserial primary key, attempts int default 0, {STATUS_COLUMNS}{created_at})")
     mover = start(path=path, **BY_STATUS | {"done": BY_STATUS["done"] | {"attempts": {"sql": "attempts + 1"}}})
     changes = ["insert into events default values", "update events set status = 'new'"]
-    changes += [
-        "update events set status = 'retry'",
-        "alter table events add note text; update events set status = 'new'",
-    ]
+    changes += ["alter table events add note text; update events set status = 'new'"]
     assert len(set(send_after_each(outbox, mover, *changes))) == 1
 
 
@@ -250,7 +286,7 @@ def test_different_events_get_different_ids(outbox, start, seed):
         else:
             write = f"insert into events (payload) values ({value})"
         events += len(outbox.sql(f"{write} returning 1"))
-        drain(chance.choice(movers))
+        send(outbox, chance.choice(movers), events)
         if chance.random() < 0.2:
             outbox.sql("delete from events")
     assert len(set(ids(outbox))) == outbox.count() == events

@@ -53,15 +53,24 @@ def test_the_events_of_one_transaction_keep_their_order(outbox, start, path, ord
     assert (outbox.count(), outbox.sql(SHUFFLED_KEYS)) == (300, [(0,)])
 
 
-def test_transactions_within_one_second_and_rows_of_one_statement_keep_their_order(outbox, start):
-    outbox.sql(f"{RANDOM_IDS.replace('timestamptz not null default now()', 'timestamptz(0) default current_date')}")
+@pytest.mark.parametrize(
+    ("time", "new_id"),
+    [
+        ("timestamptz(1) default '2020-01-01 09:00:00.5Z'", "gen_random_uuid()"),
+        ("timestamptz default '2020-01-01 09:00Z'", "gen_random_uuid()"),
+        ("timestamptz default '2020-01-01 09:00:00.123456Z'", "uuidv7()"),
+    ],
+    ids=["a coarse type", "a scheduled time", "an id that grows"],
+)
+def test_transactions_that_tie_and_rows_of_one_statement_keep_their_order(outbox, start, time, new_id):
+    outbox.sql(RANDOM_IDS.replace("timestamptz not null default now()", time).replace("gen_random_uuid()", new_id))
     write = "insert into events (key, payload) select 'k', to_json(n) from generate_series(%s::int, %s::int) n"
     with autocommit(outbox.url) as conn:
         for first in range(0, 100, 10):
             with conn.transaction():
                 conn.execute(write, [first, first + 4])
                 conn.execute(write, [first + 5, first + 9])
-    drain(start(batch_messages=7))
+    drain(start(batch_messages=7, order=["created_at", "id"]))
     assert (outbox.count(), outbox.sql(SHUFFLED_KEYS)) == (100, [(0,)])
 
 
@@ -102,6 +111,11 @@ def test_a_column_that_only_describes_a_row_cannot_stop_the_bridge(outbox, start
 def test_a_column_that_decides_something_still_stops_it(outbox, start, change, settings):
     outbox.sql(f"{TABLE}; alter table events {change}")
     assert change.split()[1] in start(**settings).run_round().problem
+
+
+def test_a_creation_time_that_orders_the_keys_still_stops_it(outbox, start):
+    outbox.sql(f"{RANDOM_IDS}; alter table events rename created_at to other")
+    assert "created_at" in start(created_at="created_at").run_round().problem
 
 
 @pytest.mark.parametrize("settings", [{"empty": ["finished_at"]}, {}])

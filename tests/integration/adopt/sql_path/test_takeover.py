@@ -50,7 +50,8 @@ def test_the_default_is_to_wait_for_15_seconds_and_to_say_why(outbox, start, run
 
 
 @pytest.mark.parametrize(
-    ("done", "finish"), [({"sent_at": "now()"}, MARK_ONE), ("delete", "delete from events where id = 1")]
+    ("done", "finish"),
+    [({"sent_at": "now()"}, MARK_ONE), ("delete", "delete from events where id = 1"), ("delete", MARK_ONE)],
 )
 def test_a_row_that_somebody_else_finishes_starts_the_wait_again(outbox, start, run, done, finish):
     outbox.sql(ADD, 3)
@@ -71,10 +72,27 @@ def test_time_without_a_due_row_does_not_count_even_across_a_restart(outbox, sta
 
 def test_a_row_that_only_expires_is_not_finished(outbox, start, run):
     outbox.sql(ADD, 3)
-    mover = start(where="kind = 'paid'", **WAIT)
+    outbox.sql("create table clock as select 0 as expired_up_to")
+    mover = start(where="id > (select expired_up_to from public.clock)", **WAIT)
     run(mover, 14)
-    outbox.sql("update events set kind = 'expired' where id = 1")
+    outbox.sql("update clock set expired_up_to = 1")
     assert run(mover, 1) == 2
+
+
+def test_a_row_that_is_updated_and_still_waits_is_not_finished(outbox, start, run):
+    outbox.sql("alter table events add updated_at timestamptz")
+    outbox.sql(ADD, 1)
+    mover = start(done={"sent_at": "now()", "updated_at": "now()"}, where="kind <> 'draft'", **WAIT)
+    run(mover, 14)
+    outbox.sql("update events set updated_at = now(), kind = 'changed'")
+    assert run(mover, 1) == 1
+
+
+def test_a_second_bridge_of_a_table_waits_for_its_own_old_reader(outbox, start, run):
+    outbox.sql("insert into relay.source_tables (name, adoption) values ('public.events', 'other_kinds')")
+    outbox.sql(ADD, 1)
+    mover = start(**WAIT)
+    assert (run(mover, 14), run(mover, 1)) == (0, 1)
 
 
 def test_a_bridge_waits_only_once_and_not_for_another_relay(outbox, start, run):
@@ -91,7 +109,7 @@ def test_a_bridge_waits_only_once_and_not_for_another_relay(outbox, start, run):
 @pytest.mark.parametrize(
     "history",
     [
-        "insert into relay.source_tables (name, adoption) values ('public.events', 'former_name')",
+        "insert into relay.source_tables (name, adoption) values ('public.events', 'events')",
         """insert into relay.cutovers (adoption, share, ledger, finished_at)
            values ('events', 100, gen_random_uuid(), now())""",
     ],
