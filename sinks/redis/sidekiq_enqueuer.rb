@@ -1,4 +1,4 @@
-# Enqueues the job of one row through its class, so that the class's own options apply.
+# Enqueues a row's job through its class, whose options then apply.
 class OutboxEnqueuer
   include Sidekiq::Job
 

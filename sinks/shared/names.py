@@ -72,6 +72,11 @@ def listed(names: Sequence[str]) -> str:
     return text
 
 
+def are_class_names(kinds: Iterable[str]) -> bool:
+    """Return whether all kinds are Ruby classes as they are. `SMS` is one, but `SEND_MAIL` is rather a constant."""
+    return all(is_ruby_class(kind) and not (kind.isupper() and "_" in kind) for kind in kinds)
+
+
 def is_ruby_class(name: str) -> bool:
     """Return whether `name` can be the name of a Ruby class, such as `Billing::Receipt`."""
     return all(part[:1].isupper() and part.isidentifier() for part in name.removeprefix("::").split("::"))

@@ -10,6 +10,7 @@ import tomlkit
 
 from tests.compat.deployment import Deployment
 from tests.compat.releases import DOCUMENTED, TOO_OLD, TREE, install
+from tests.harness.redis_sinks import jobs
 from tests.integration.adopt.bridge.conftest import Team
 from tests.integration.adopt.bridge.pollers import POLLERS, Project
 from tests.servers import forked
@@ -120,6 +121,39 @@ def test_a_bridge_that_has_run_in_an_early_release_does_not_wait(database_url, t
     bridge.sql(ADD, 21, 40)
     done = bridge.must(TREE, "run", "--drain")
     assert ("bridge_waits" in done.stdout + done.stderr, redis_client.xlen("events")) == (False, 40)
+
+
+def test_the_step_for_whole_jobs_adds_their_delay_and_keeps_their_attributes(
+    database_url, tmp_path, redis_url, redis_client
+):
+    earlier = install(DOCUMENTED)
+    bridge = Deployment(earlier, database_url, tmp_path)
+    bridge.sql("""create table jobs (id serial primary key, payload jsonb not null, tenant_id int default 7,
+                                     run_at timestamptz not null default now(), finished_at timestamptz)""")
+    bridge.sql("""insert into jobs (payload)
+                  select jsonb_build_object('class', 'Note', 'args', array[n], 'queue', 'default', 'retry', true,
+                                            'at', extract(epoch from now()) + n * 86400)
+                    from unnest(array[-1, 1]) n""")
+    bridge.must(earlier, "init", "--table", "jobs", "--sidekiq", redis_url, "--yes", "--accept=rows,done,message")
+    bridge.must(TREE, "migrate")
+    bridge.must(TREE, "init", "--table", "jobs", "--yes", "--send", "job = payload")
+    bridge.must(TREE, "run", "--drain")
+    assert [(job["args"], job["tenant_id"]) for job in jobs(redis_client)] == [([-1], 7)]
+
+
+def test_a_condition_that_init_has_rewritten_for_a_zone_keeps_its_meaning(
+    database_url, tmp_path, redis_url, redis_client
+):
+    earlier = install(DOCUMENTED)
+    bridge = set_up(earlier, database_url, tmp_path, redis_url)
+    bridge.sql("alter table events add send_at timestamp")
+    where = "--where=sent_at is null and now() >= send_at"
+    bridge.must(earlier, "init", "--table=events", "--yes", where, "--set=time_zone=America/New_York")
+    bridge.sql(ADD, 1, 2)
+    bridge.sql("update events set send_at = now() at time zone 'America/New_York' + (id - 1.5) * interval '1 hour'")
+    bridge.must(TREE, "migrate")
+    bridge.must(TREE, "run", "--drain")
+    assert [number for number, _ in in_stream(redis_client)] == [1]
 
 
 def test_a_new_file_works_after_a_rollback(database_url, tmp_path, redis_url, redis_client):

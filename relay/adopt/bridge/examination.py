@@ -33,7 +33,7 @@ from relay.errors import ActionRequired, ConfigError, RelayError, UsageError
 from relay.runtime.terminal import counted
 from sinks.contract.takeover import Comparable, Habits
 from sinks.doctor import Finding
-from sinks.shared.names import is_ruby_class
+from sinks.shared.names import are_class_names
 
 PARTITIONER: Final = "sink.client.partitioner"
 NAMING: Final = "sink.naming"
@@ -138,7 +138,7 @@ class Examination:
     def _check_time_zone(self) -> None:
         """Ask about a zone that affects only the times that the relay writes or reports, unless all is in UTC."""
         draft = self.draft
-        is_settled = "time_zone" in (*draft.answered, *self._guesses, *self._doubts)
+        is_settled = "time_zone" in (*draft.answered, *self._doubts)
         if "time_zone" not in draft.keys or is_settled:
             return
         zones = condition.local_zones(draft.trial)
@@ -215,7 +215,7 @@ class Examination:
         if not (is_open and self.sink.type == "sidekiq"):
             return self
         kinds = self.sampled_kinds - getattr(self.sink.options, "names", {}).keys()
-        naming = "" if all(map(_is_class_name, kinds)) else "PascalCase"
+        naming = "" if are_class_names(kinds) else "PascalCase"
         if naming == draft.value_of(NAMING):
             return self
         proposal = self.proposal.changed_by(lambda changed: changed.answer(NAMING, naming))
@@ -383,11 +383,6 @@ class Examination:
             is_filtered = bool(waiting_terms(draft.definition, self.table.sql))
             return draft.lacks_done or (is_filtered and "done" in self._guesses and not draft.changes)
         return "kind_is" in self._guesses and self.sink.type == "sidekiq"
-
-
-def _is_class_name(kind: str) -> bool:
-    is_constant = kind.isupper() and "_" in kind
-    return is_ruby_class(kind) and not is_constant
 
 
 def _counted_settings(draft: BridgeDraft) -> list[object]:

@@ -13,6 +13,7 @@ from relay.config.job_options import DEFAULT_LINES, options_of_columns, options_
 ENQUEUER: Final = "OutboxEnqueuer"
 """The class that `enqueuer_source` defines."""
 CLASS_DECIDES: Final = "options = class"
+CLASS_DECIDES_FOR_WHOLE_JOBS: Final = f"attributes = null, {CLASS_DECIDES}"
 _EXAMPLES: Final = {"queue": "queue = 'default'", "retry": "retry = true", "active_job": "active_job = false"}
 _MEANINGS: Final = {"queue": "its queue", "retry": "its retries", "active_job": "whether it uses Active Job"}
 _JOB_FIELDS: Final = {"queue": ("queue", "queue_name"), "retry": ("retry",)}
@@ -56,10 +57,11 @@ def options_question(draft: BridgeDraft, answers: dict[str, str]) -> str:
     if "default_" in example:
         example += " (a default is for the rows without a value of their own)"
     question = f"The relay cannot see the options of a class, so it needs {meanings}."
-    if has_whole_jobs(draft):
+    if draft.has_whole_jobs and "queue" not in answers:
         return f"{question} The answer has the form: {example}"
+    answer = CLASS_DECIDES_FOR_WHOLE_JOBS if draft.has_whole_jobs else CLASS_DECIDES
     return (
-        f"{question} If your poller calls perform_async or perform_later, the answer is: {CLASS_DECIDES}. "
+        f"{question} If your poller calls perform_async or perform_later, and sets no option, the answer is: {answer}. "
         f"Otherwise it has the form: {example}"
     )
 
@@ -72,18 +74,15 @@ def shared_sink_advice(sink: str, options: Sequence[str]) -> str:
     )
 
 
-def has_whole_jobs(draft: BridgeDraft) -> bool:
-    """Return whether the rows say by themselves how Sidekiq runs them, also in a bridge that the file has."""
-    return "active_job" in options_of_headers(draft.keys)
-
-
 def _is_in_every_job(draft: BridgeDraft, option: str) -> bool:
     column = draft.column_of("body")
-    if option not in _JOB_FIELDS or column is None or not draft.has_whole_jobs or draft.is_as_in_file("headers"):
+    if option not in _JOB_FIELDS or not draft.has_whole_jobs or draft.is_as_in_file("headers"):
+        return True
+    if column is None or column not in draft.columns_in(draft.keys["headers"]):
         return True
     values = (content.value for content in draft.sample.contents(column) if isinstance(content, Parsed))
-    jobs = (value for value in values if isinstance(value, dict))
-    return all(any(job.get(field) is not None for field in _JOB_FIELDS[option]) for job in jobs)
+    jobs = [value for value in values if isinstance(value, dict)]
+    return bool(jobs) and all(any(job.get(field) is not None for field in _JOB_FIELDS[option]) for job in jobs)
 
 
 def _has_value_in_every_row(draft: BridgeDraft, setting: str) -> bool:

@@ -123,9 +123,6 @@ def _new_table(
     database: Database, file: ConfigFile, names: Names, table: Relation, sink: Mapping[str, Any], request: Request
 ) -> TableProposal:
     draft = BridgeDraft(database, table, sink, owns_sink=not request.sink_name)
-    if draft.owns_sink:
-        # The examination proposes this only if the rows need it.
-        draft.sink.pop("naming", None)
     # The inference depends on the sink's format.
     for setting, value in request.answers.items():
         if setting.startswith(SINK_PREFIX):

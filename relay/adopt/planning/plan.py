@@ -43,6 +43,7 @@ from relay.config.validation import fields_of
 from relay.database.connection import Database
 from relay.errors import ActionRequired, ConfigError, UsageError
 from sinks.base import BadOption
+from sinks.shared.names import are_class_names
 
 Relation = tuple[str, str]
 
@@ -67,6 +68,7 @@ class Plan:
     """The version of the library's schema; None if it is unknown."""
     waiting: int | None = None
     """The number of due and scheduled jobs; None if there is a `problem`."""
+    kinds: list[str] = field(default_factory=list)
     queues: list[str] = field(default_factory=list)
     skipped: list[Skipped] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
@@ -263,6 +265,9 @@ class Planner:
                 )
                 if not plan.problem:
                     plan.questions += self._progress_questions(adoption)
+        if plan.kinds and are_class_names(plan.kinds):
+            # The conversion would turn SMS into Sms.
+            sink.pop("naming", None)
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
         plan.warning = plan.warning or first_warning(draft)
@@ -328,6 +333,7 @@ class Planner:
             plan.problem = plan_sinks.refusal(inventory, sink)
             warnings = inventory.warnings
             plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
+            plan.kinds = sorted({count.kind for count in inventory.counts if count.kind is not None})
             plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
         grant_warnings = self._add_grants(plan, adoption)
         if adoption.is_bridge:

@@ -12,7 +12,7 @@ from relay.adopt.bridge.answers.message import ATTRIBUTES_START, COMMON_PARTS, J
 from relay.adopt.bridge.draft import FILTER_SETTINGS
 from relay.adopt.bridge.examination import NAMING, PARTITIONER, Examination
 from relay.adopt.bridge.facts import DONE, MESSAGE, ROWS, Fact, fact_of
-from relay.adopt.bridge.job_options import ENQUEUER, enqueuer_source, has_whole_jobs
+from relay.adopt.bridge.job_options import ENQUEUER, enqueuer_source
 from relay.adopt.bridge.kafka_parts import remove_tombstones
 from relay.adopt.bridge.records import describe
 from relay.adopt.bridge.review import Counts
@@ -114,10 +114,15 @@ class Screens:
             *(f"{finding.kind.level.title()}: {finding.what}. {finding.kind.fix}" for finding in examination.findings),
         ]
 
+    @property
+    def enqueuer(self) -> str | None:
+        """The Ruby source of the job that the user must deploy; None if the sink needs none, or has the user's own."""
+        return enqueuer_source() if self._draft.sink.get("enqueuer") == ENQUEUER else None
+
     def _enqueuer_lines(self) -> list[str]:
-        if self._draft.sink.get("enqueuer") != ENQUEUER:
+        if self.enqueuer is None:
             return []
-        source_lines = (f"  {line}" for line in enqueuer_source().splitlines())
+        source_lines = (f"  {line}" for line in self.enqueuer.splitlines())
         return ["Deploy this job to Sidekiq. If your poller enqueues several jobs for a row, so may it:", *source_lines]
 
     def _kind(self) -> str:
@@ -174,7 +179,7 @@ class Screens:
             parts["retry"] = f"{self._source(options.max_attempts)} - 1".removesuffix(" + 1 - 1")
         parts["active_job"] = json.dumps(sink["active_job"])
         for option, answer in self._examination.open_options.items():
-            if not answer.startswith("default_") or has_whole_jobs(draft):
+            if not answer.startswith("default_") or draft.has_whole_jobs:
                 del parts[option]
         return parts
 
@@ -233,6 +238,8 @@ class Screens:
         if enqueuer := draft.sink.get("enqueuer"):
             queue = "'default'" if parts["queue"] == "null" else parts["queue"]
             yield f"The job {enqueuer} runs in the queue {queue} with {SIDEKIQ_RETRIES} retries, and calls the class."
+            if parts["attributes"] != "null" or "jid" in parts:
+                yield f"The attributes and the jid are those of {enqueuer}. The class gets only its arguments."
         elif not self._examination.open_options:
             yield f"This queue and retry limit (true is {SIDEKIQ_RETRIES}) override the sidekiq_options of the class."
 

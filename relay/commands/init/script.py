@@ -76,6 +76,7 @@ def report(examination: Examination, questions: Mapping[str, str], notes: list[s
         broker=[{"code": finding.kind.code, "what": finding.what} for finding in examination.findings],
         records=asdict(examination.records),
         missing_grants=examination.missing_grants,
+        enqueuer=screens.enqueuer,
     )
 
 

@@ -32,14 +32,13 @@ def set_up_table(
     from relay.adopt.bridge.facts import FACTS
     from relay.adopt.bridge.poller_sql import without_outer_quotes
     from relay.adopt.bridge.request import Request
-    from relay.adopt.planning.plan_sinks import CUSTOM_TABLE_SINKS
     from relay.commands.init.flow import Flow
 
     if len([*filter(None, (sidekiq, kafka, celery, sink))]) > 1:
         raise UsageError("expected one of --sidekiq, --kafka, --celery and --sink, got several")
     new_sink: dict[str, Any] = {}
     if sidekiq:
-        new_sink = {"type": "sidekiq", "url": sidekiq.strip(), **CUSTOM_TABLE_SINKS["sidekiq"]}
+        new_sink = {"type": "sidekiq", "url": sidekiq.strip()}
     elif celery:
         new_sink = {"type": "celery", "url": celery.strip()}
     elif kafka and kafka.startswith(("redis://", "rediss://")):

@@ -159,7 +159,8 @@ class Pairing:
             pair = Pair(*self._samples[index], their_record)
             if number in used_numbers or not _may_pair(pair, rank, confirmed_topics):
                 continue
-            if pair.row.is_waiting and rank in WITHOUT_ID and _is_older(pair, TIMESTAMP_PRECISION_US):
+            # A record with the same value counts even if it is a little older, because the clocks may differ.
+            if pair.row.is_waiting and rank == BY_FIELD and _is_older(pair, TIMESTAMP_PRECISION_US):
                 self._rows_with_lookalike.add(pair.row.id)
             else:
                 yield number, their_record

@@ -5,7 +5,9 @@ but it must explain most of them, and far more than it would by chance.
 """
 
 import math
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from statistics import median
 from typing import Final, NamedTuple
 
 from confluent_kafka import consistent, fnv1a, murmur2
@@ -87,14 +89,19 @@ def partition_of(partitioner: str, key: bytes | None, partitions: int) -> int | 
 
 def diagnose(records: Sequence[ConsumerRecord], partitions: Mapping[str, int], our_partitioner: str) -> Diagnosis:
     """Return what the keyed records show. If several partitioners fit equally, `our_partitioner` is preferred."""
-    placements = sorted(
-        {
-            _Placement(record.key, record.partition, partitions[record.topic])
-            for record in records
-            if record.key and partitions[record.topic] > 1
-        }
+    counts = Counter(
+        _Placement(record.key, record.partition, partitions[record.topic])
+        for record in records
+        if record.key and partitions[record.topic] > 1
     )
+    placements = sorted(counts)
     partitioner = _likeliest_partitioner(placements, our_partitioner)
+    if partitioner is None:
+        # A few keys give too little evidence against one stray record, unless each has many records.
+        usual_count = median(counts.values())
+        usual_placements = [placement for placement in placements if 2 * counts[placement] > usual_count]
+        if len(usual_placements) >= MIN_KEYS:
+            partitioner = _likeliest_partitioner(usual_placements, our_partitioner)
     if partitioner is None:
         return Diagnosis(None, "custom", f"the producer uses a custom partitioner, {_REMEDY}")
     if partitioner == KAFKAJS_LEGACY:

@@ -4,7 +4,7 @@ from typing import Final
 
 from relay.adopt.bridge.answers.expressions import checked_type
 from relay.adopt.bridge.draft import BridgeDraft
-from relay.adopt.bridge.job_options import CLASS_DECIDES, ENQUEUER, has_whole_jobs
+from relay.adopt.bridge.job_options import CLASS_DECIDES, CLASS_DECIDES_FOR_WHOLE_JOBS, ENQUEUER
 from relay.adopt.bridge.poller_sql import constant
 from relay.adopt.libraries.custom_table.checks import NUMBERS
 from relay.adopt.planning.drafts.draft import sql
@@ -26,7 +26,10 @@ def answer_option(draft: BridgeDraft, name: str, text: str) -> None:
         draft.answer("sink.queue", f"{DEFAULT_QUEUE_START}{value}}}")
         return
     draft.answer("sink.enqueuer", "")
-    if name == "retry" and value is None:
+    if name == "retry" and text.lower() == "null":
+        draft.answer("max_attempts", "")
+        draft.answer("sink.retry", "")
+    elif name == "retry" and value is None:
         max_attempts = f"({text}) + 1"
         checked_type(draft, max_attempts, name, NUMBERS)
         draft.answer("max_attempts", sql(max_attempts))
@@ -46,12 +49,14 @@ def answer_option(draft: BridgeDraft, name: str, text: str) -> None:
 def _leave_to_class(draft: BridgeDraft, text: str) -> None:
     if text.lower().strip("'") != "class":
         raise UsageError(f"options: expected {CLASS_DECIDES}, or else queue, retry and active_job")
-    if has_whole_jobs(draft):
-        raise UsageError("options: a whole job has its own options, so give those that it lacks")
+    if draft.has_whole_jobs:
+        raise UsageError(
+            "options: a whole job has its own options, so give those that it lacks. If your poller uses only its class "
+            f"and its arguments, the answer is: {CLASS_DECIDES_FOR_WHOLE_JOBS}"
+        )
     draft.answer("sink.enqueuer", draft.sink.get("enqueuer", ENQUEUER))
     for setting in ("max_attempts", "sink.retry", "sink.active_job"):
         draft.answer(setting, "")
     # A queue that the user has stated is that of the enqueuer.
     if "queue" not in draft.answered:
-        draft.given_parts.add("queue")
         draft.answer("queue", "")

@@ -70,7 +70,9 @@ def _answer_job_part(draft: BridgeDraft, name: str, text: str) -> None:
     column = column_in(draft, text)
     if name in _WHOLE_JOB_FIELDS and column:
         attributes = unpack_sidekiq_job(draft, column) if name == "job" else unpack_active_job(draft, column)
-        draft.answer("headers", sql(f"{ATTRIBUTES_START}{attributes})"))
+        # The file's headers may add further attributes to those of the job.
+        if not (draft.is_as_in_file("headers") and attributes in draft.sql_of(draft.keys.get("headers"))):
+            draft.answer("headers", sql(f"{ATTRIBUTES_START}{attributes})"))
         draft.answer("sink.enqueuer", "")
         _answer_body(draft, draft.keys["body"])
         if draft.condition:

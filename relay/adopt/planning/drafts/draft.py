@@ -43,8 +43,8 @@ class Draft:
         """True if the relay will be the only reader, so that questions about a rollout do not apply."""
         self.payload: Column | None = None
         """The column with the whole payload, if there is one."""
-        self.has_whole_jobs = False
-        """True if each payload is a whole Sidekiq or Active Job job, with its class and options."""
+        self.delay: Any = None
+        """The time that a bridge's poller passes to Sidekiq as `at`, as a value of `run_at`."""
         self.table = table
         self.definition = definition
         self.sample = sample

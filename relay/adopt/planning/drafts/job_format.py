@@ -101,8 +101,8 @@ def active_job_due_time(column: Column) -> dict[str, str]:
 
 
 def _hold_delay(draft: Draft, column: Column, due_time: dict[str, str]) -> None:
-    """Let a row wait for the time in its whole job, unless `run_at` reads that job already."""
-    if column in draft.columns_in(draft.keys.get("run_at")):
+    """Let a row wait for the time in its whole job, unless `run_at` reads that job, or the poller replaces it."""
+    if draft.delay or column in draft.columns_in(draft.keys.get("run_at")):
         return
     keep_due_time(draft, due_time)
     # The default order would use this expression, which no index supports. Sort by id instead.
@@ -143,7 +143,6 @@ def _are_jobs(values: list[Any], name: str, arguments: str) -> bool:
 
 
 def _set_kind(draft: Draft, expression: str) -> None:
-    draft.has_whole_jobs = True
     draft.remove("kind")
     draft.remove("kind_is")
     draft.set("kind", sql(expression))

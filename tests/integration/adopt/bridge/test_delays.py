@@ -79,6 +79,19 @@ def test_a_delay_counts_from_the_move_and_the_due_time_stays(team, sidekiq, redi
     assert team.sql(f"select id from jobs where {UNSENT}") == [(4,)]
 
 
+@pytest.mark.parametrize("at", ["run_at", "delay"])
+@pytest.mark.parametrize("where", [[], [f"--where={UNSENT}"]])
+def test_the_pollers_time_holds_a_whole_job(team, sidekiq, redis_client, at, where):
+    team.sql("""create table jobs (id serial primary key, payload jsonb not null, finished_at timestamptz,
+                                   run_at timestamptz not null default now(), delay int not null default 0)""")
+    assert team.init(*sidekiq, *where, f"--send=at = {at}, job = payload")[0] == 0
+    team.sql("""insert into jobs (payload) select jsonb_build_object('class', 'Note', 'args', array[n])
+                  from generate_series(1, 2) n""")
+    team.sql(f"update jobs set {at} = {TOMORROW if at == 'run_at' else 86400} where id = 2")
+    assert sent_numbers(team, redis_client) == [1]
+    assert team.sql(f"select id from jobs where {UNSENT}") == ([(2,)] if at == "run_at" else [])
+
+
 def test_rows_wait_in_their_table_again_without_the_delay(team, sidekiq):
     team.sql(f"{JOBS} alter table jobs add delay int")
     assert team.init(*sidekiq, "--send=at = delay")[0] == 0

@@ -1,6 +1,7 @@
 """`relay init` with a topic whose records do not all agree, or belong to earlier events of the waiting rows' keys."""
 
 import json
+import time
 import tomllib
 import zlib
 
@@ -17,14 +18,17 @@ HASHES = {"murmur2_random": murmur2, "fnv1a_random": fnv1a, "consistent_random":
 class Shop:
     """Its poller deletes the rows that it has sent."""
 
+    clock_lag_s = 0
+
     def __init__(self, team, kafka):
         self.team, self.kafka, self.topic = team, kafka, kafka.new_topic(partitions=6)
         team.sql("create table outbox (message_key text, payload jsonb not null, id serial primary key)")
 
     def produce(self, records):
         producer = Producer(self.kafka.client)
+        timestamp = int((time.time() - self.clock_lag_s) * 1000)
         for key, partition, value in records:
-            producer.produce(self.topic, json.dumps(value), key, partition=partition)
+            producer.produce(self.topic, json.dumps(value), key, partition=partition, timestamp=timestamp)
         assert producer.flush(60) == 0
 
     def place(self, hash_of, partitions=6, keys=KEYS):
@@ -79,6 +83,12 @@ def test_one_record_in_another_partition_moves_no_key(shop, team, kafka, partiti
     assert sent == {key: hash_of(key, 6) for key in KEYS}
 
 
+def test_a_few_busy_keys_outweigh_one_stray_record(shop):
+    shop.place(fnv1a, keys=KEYS[:6] * 25)
+    shop.place(lambda key, count: (fnv1a(key, count) + 1) % count, keys=KEYS[:1])
+    assert (shop.init()[0], shop.partitioner()) == (0, "fnv1a_random")
+
+
 @pytest.mark.parametrize("later_keys", [0, 100])
 @pytest.mark.parametrize("partitioner", HASHES)
 def test_a_topic_that_has_grown_shows_its_partitioner(shop, partitioner, later_keys):
@@ -101,7 +111,7 @@ def test_a_partitioner_without_a_setting_is_reported_despite_another_record(shop
 
 @pytest.mark.parametrize(
     ("has_times", "earlier", "waiting"),
-    [(False, created, paid), (True, created, paid), (True, created, changed), (True, changed, changed)],
+    [(False, created, paid), (True, created, paid), (True, created, changed)],
 )
 def test_an_earlier_event_of_the_same_key_is_no_resend(shop, has_times, earlier, waiting):
     if has_times:
@@ -127,5 +137,14 @@ def test_rows_that_the_poller_has_sent_and_kept_are_a_resend(shop, has_times, se
         shop.date_rows()
     shop.write(paid)
     shop.send(sent)
+    code, document = shop.init()
+    assert (code, document["error"]["message"]) == (3, Facts("resend ... --accept records_differ"))
+
+
+def test_a_poller_whose_clock_is_behind_has_still_sent_its_rows(shop):
+    shop.date_rows()
+    shop.write(paid)
+    shop.clock_lag_s = 20
+    shop.send(paid)
     code, document = shop.init()
     assert (code, document["error"]["message"]) == (3, Facts("resend ... --accept records_differ"))

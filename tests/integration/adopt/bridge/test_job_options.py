@@ -118,6 +118,32 @@ def test_a_whole_job_states_the_options_that_it_has(team, broker, payloads, part
     assert team.init(*broker, *STAGED_FACTS, CLASS_DECIDES)[1]["error"]["message"] == Facts("whole job")
 
 
+def test_an_empty_table_does_not_show_that_its_whole_jobs_have_options(team, broker):
+    stage(team)
+    document = team.init(*broker, *STAGED_FACTS, "--send=job = payload")[1]
+    assert asked_parts(document) == ["default_queue", "default_retry"]
+
+
+def test_the_class_can_decide_for_a_payload_with_only_a_class_and_arguments(team, broker, redis_client):
+    stage(team, {"class": "Note", "args": [1]})
+    question = team.init(*broker, *STAGED_FACTS)[1]["questions"]["options"]
+    (answer,) = re.findall(r"the answer is: (.*?)\. ", question)
+    code, document = team.init(*broker, *STAGED_FACTS, f"--send={answer}")
+    assert (code, document["enqueuer"]) == (0, enqueuer_source())
+    team.relay("run", "--drain")
+    assert [(job["class"], job["args"]) for job in jobs(redis_client)] == [("OutboxEnqueuer", ["Note", [1]])]
+
+
+def test_the_class_does_not_replace_a_queue_column_without_a_question(team, broker):
+    team.sql(f"{JOBS} alter table jobs add queue text not null default 'mail'; {ADD_JOBS}")
+    assert team.init(*broker, CLASS_DECIDES)[1]["questions"] == {"left_behind": Facts("queue")}
+
+
+def test_a_null_states_no_retries(team, broker):
+    team.sql(JOBS + ADD_JOBS)
+    assert asked_parts(team.init(*broker, "--send=queue = 'a', retry = null, active_job = false")[1]) == ["retry"]
+
+
 @pytest.mark.parametrize("is_routed", [False, True])
 def test_a_file_without_the_options_gets_the_lines_to_add(team, config, redis_client, is_routed):
     team.sql(JOBS + ADD_JOBS)
@@ -164,9 +190,11 @@ def test_a_shared_sink_gets_the_lines_to_add(team, config):
 def test_the_class_decides_until_an_option_is_stated(team, broker, redis_client):
     team.sql(f"{JOBS} alter table jobs add queue text; {ADD_JOBS}; update jobs set job_class = 'send_note'")
     terminal = team.dialogue(*broker)
-    assert terminal.answer("y", "y", "options = class") == Facts("OutboxEnqueuer ... queue 'default'")
-    screen = terminal.answer("y")
+    screen = terminal.answer("y", "y", "options = class")
+    assert (screen, screen) == (Facts("OutboxEnqueuer ... queue 'default'"), Facts("do without queue"))
+    screen = terminal.answer("y", "y")
     assert screen == Facts("several jobs")
+    assert max(map(len, enqueuer_source().splitlines())) <= 70, "a narrow terminal would wrap the line"
     assert all(line.strip() in screen for line in enqueuer_source().splitlines())
     terminal.answer("y")
     assert sink_of(team) == {"enqueuer": "OutboxEnqueuer", "naming": "PascalCase"}
