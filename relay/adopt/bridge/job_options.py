@@ -56,7 +56,7 @@ def options_question(draft: BridgeDraft, answers: dict[str, str]) -> str:
     example = ", ".join(answers.values())
     if "default_" in example:
         example += " (a default is for the rows without a value of their own)"
-    question = f"The relay cannot see the options of a class, so it needs {meanings}."
+    question = f"The relay cannot see the options of a class, so it needs to know {meanings}."
     if draft.has_whole_jobs and "queue" not in answers:
         return f"{question} The answer has the form: {example}"
     answer = CLASS_DECIDES_FOR_WHOLE_JOBS if draft.has_whole_jobs else CLASS_DECIDES

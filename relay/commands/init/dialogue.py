@@ -214,12 +214,14 @@ class Dialogue:
                 elif word.startswith("n"):
                     prompt = request
                 continue
+            if asks_for_zone and (zone := _ZONE_NAME.fullmatch(answer.strip("'\""))):
+                answer = f"--set time_zone={zone[0]}"
             try:
-                self._apply(
-                    fact, f"--set time_zone={answer}" if asks_for_zone and _ZONE_NAME.fullmatch(answer) else answer
-                )
+                self._apply(fact, answer)
             except RelayError as error:
                 _print(*f"That did not work, and changed nothing: {error}".splitlines())
+                if asks_for_zone:
+                    prompt = ZONE_REMINDER
             else:
                 return False
 

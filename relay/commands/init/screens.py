@@ -177,7 +177,8 @@ class Screens:
             if "retry" in draft.sink:
                 parts["default_retry"] = parts["retry"]
             parts["retry"] = f"{self._source(options.max_attempts)} - 1".removesuffix(" + 1 - 1")
-        parts["active_job"] = json.dumps(sink["active_job"])
+        if not draft.has_whole_jobs or sink["active_job"]:
+            parts["active_job"] = json.dumps(sink["active_job"])
         for option, answer in self._examination.open_options.items():
             if not answer.startswith("default_") or draft.has_whole_jobs:
                 del parts[option]

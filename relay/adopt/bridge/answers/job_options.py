@@ -1,5 +1,6 @@
 """The answers about Sidekiq's options: the default queue, the retries, Active Job, or that a class decides."""
 
+from collections.abc import Set
 from typing import Final
 
 from relay.adopt.bridge.answers.expressions import checked_type
@@ -12,6 +13,16 @@ from relay.errors import UsageError
 
 OPTION_PARTS: Final = ("retry", "active_job", "default_queue", "default_retry", "options")
 DEFAULT_QUEUE_START: Final = "{header.queue:"
+
+
+def refuse_contradiction(parts: Set[str]) -> None:
+    """Raise `UsageError` if one answer both leaves the options to the class, and states one that it would decide."""
+    stated_parts = sorted(parts & {"retry", "default_retry", "active_job", "job"})
+    if "options" in parts and stated_parts:
+        raise UsageError(
+            f"expected either {CLASS_DECIDES} or {', '.join(stated_parts)}, got both. A class decides on its retries, "
+            "and on whether it uses Active Job"
+        )
 
 
 def answer_option(draft: BridgeDraft, name: str, text: str) -> None:

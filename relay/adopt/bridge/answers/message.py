@@ -8,7 +8,7 @@ from psycopg.sql import Literal
 from relay.adopt.bridge import kafka_parts
 from relay.adopt.bridge.answers.delay import answer_delay
 from relay.adopt.bridge.answers.expressions import checked_type, column_in, source_of
-from relay.adopt.bridge.answers.job_options import OPTION_PARTS, answer_option
+from relay.adopt.bridge.answers.job_options import OPTION_PARTS, answer_option, refuse_contradiction
 from relay.adopt.bridge.answers.rows import answer_condition, propose_order
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.bridge.poller_sql import assignments, constant
@@ -47,7 +47,9 @@ def answer_message(draft: BridgeDraft, source: str) -> None:
     """Replace the parts of the message that a list such as `topic = 'orders', key = id` names."""
     parts = PARTS.get(draft.sink["type"], {})
     had_tombstones = kafka_parts.remove_tombstones(draft.keys)
-    for name, text in assignments(source, f"{next(iter(parts), 'kind')} = 'Orders'"):
+    answers = assignments(source, f"{next(iter(parts), 'kind')} = 'Orders'")
+    refuse_contradiction({name for name, _ in answers})
+    for name, text in answers:
         setting = parts.get(name, name)
         draft.given_parts.update(COMMON_PARTS if name == "job" else [setting])
         if setting in (*COMMON_PARTS, "message_id"):

@@ -52,8 +52,8 @@ def _expecting(description: str) -> WrapValidator:
 
 
 def _check_zone(name: str) -> str:
-    # PostgreSQL reads these names as a fixed offset in one place, and with summer time in another.
-    if name.upper() in ("CET", "EET", "MET", "WET"):
+    # PostgreSQL reads these names as a fixed offset in some places, although their regions have summer time.
+    if name.upper() in ("CET", "EET", "MET", "WET", "EST", "MST"):
         raise ValueError('the name of a region, such as "Europe/Berlin"')
     if name != "UTC":
         zone_name(name)

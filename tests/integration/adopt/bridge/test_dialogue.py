@@ -155,7 +155,8 @@ def test_the_question_for_a_zone_replies_to_a_yes(team, sidekiq):
     team.sql(f"{JOBS} alter table jobs alter run_at type timestamp; {ADD_JOBS}")
     terminal = team.dialogue(*sidekiq)
     assert terminal.answer("y") == Facts("needs the name of a zone")
-    terminal.answer("Europe/Oslo", "y", "y", "y", "y")
+    assert terminal.answer("Eastern Time (US & Canada)") == Facts("needs the name of a zone")
+    terminal.answer("'Europe/Oslo'", "y", "y", "y", "y")
     assert team.settings()["time_zone"] == "Europe/Oslo"
 
 

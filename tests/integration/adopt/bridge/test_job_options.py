@@ -139,6 +139,13 @@ def test_the_class_does_not_replace_a_queue_column_without_a_question(team, brok
     assert team.init(*broker, CLASS_DECIDES)[1]["questions"] == {"left_behind": Facts("queue")}
 
 
+@pytest.mark.parametrize("answer", [f"options = class, {JOB_OPTIONS}", "active_job = true, options = class"])
+def test_one_answer_cannot_both_state_an_option_and_leave_it_to_the_class(team, broker, answer):
+    team.sql(JOBS + ADD_JOBS)
+    code, document = team.init(*broker, f"--send={answer}")
+    assert (code, document["error"]["message"]) == (2, Facts("options = class ... active_job ... both"))
+
+
 def test_a_null_states_no_retries(team, broker):
     team.sql(JOBS + ADD_JOBS)
     assert asked_parts(team.init(*broker, "--send=queue = 'a', retry = null, active_job = false")[1]) == ["retry"]

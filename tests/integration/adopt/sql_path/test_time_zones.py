@@ -108,7 +108,7 @@ def test_a_column_that_loses_its_zone_stops_a_running_bridge(outbox, start):
     assert "time_zone" in mover.run_round().problem
 
 
-@pytest.mark.parametrize("zone", ["+03", "UTC+3", "PST", "CET", "Europe/Olso"])
+@pytest.mark.parametrize("zone", ["+03", "UTC+3", "PST", "EST", "CET", "Europe/Olso"])
 def test_a_zone_that_postgresql_could_misread_is_refused(outbox, zone):
     adoption = {"library": "table", "table": "events", "kind": "kind", "done": "delete", "time_zone": zone}
     outbox.configure(adopt={"events": adoption}, applied=False)
