@@ -81,8 +81,9 @@ def _may_repeat_rows(definition: Definition, sql: Fragments) -> bool:
         # The catalog does not show the keys behind a view.
         return True
     numbered_columns = {name for name, column in definition.columns.items() if column.is_numbered}
-    keys = [sql.id_columns(), *(index.columns for index in definition.indexes if index.is_unique)]
-    return any(numbered_columns.isdisjoint(key) for key in keys)
+    is_id_chosen = numbered_columns.isdisjoint(sql.id_columns())
+    unique_indexes = (index for index in definition.indexes if index.is_unique)
+    return is_id_chosen or any(numbered_columns.isdisjoint(index.columns) for index in unique_indexes)
 
 
 def _sql(name: str, **parts: Composable) -> Composed:
