@@ -24,7 +24,6 @@ from relay.adopt.planning.drafts.outbox import IS_CAPTURED, SENDS_BY_ITSELF, fir
 from relay.adopt.planning.drafts.time_zone import draft_time_zone
 from relay.basics.statements import statement
 from relay.config.interpolation import strings_of
-from relay.config.job_options import options_of_headers
 from relay.database.connection import Database
 from relay.errors import ActionRequired, UsageError
 
@@ -130,11 +129,6 @@ class BridgeDraft(Draft):
         """True if `run_at` counts from when a row is sent, so that it holds the message and not the row."""
         due_time = self.sql_of(self.keys.get("run_at"))
         return self.keys.get("scheduled") == "now" and can_change(Expression(sql=due_time))
-
-    @property
-    def has_whole_jobs(self) -> bool:
-        """True if the rows say by themselves how Sidekiq runs them."""
-        return "active_job" in options_of_headers(self.keys)
 
     def is_as_in_file(self, *settings: str) -> bool:
         """Return whether the bridge exists, and no answer has changed these settings."""

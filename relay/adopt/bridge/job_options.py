@@ -13,7 +13,6 @@ from relay.config.job_options import DEFAULT_LINES, options_of_columns, options_
 ENQUEUER: Final = "OutboxEnqueuer"
 """The class that `enqueuer_source` defines."""
 CLASS_DECIDES: Final = "options = class"
-CLASS_DECIDES_FOR_WHOLE_JOBS: Final = f"attributes = null, {CLASS_DECIDES}"
 _EXAMPLES: Final = {"queue": "queue = 'default'", "retry": "retry = true", "active_job": "active_job = false"}
 _MEANINGS: Final = {"queue": "its queue", "retry": "its retries", "active_job": "whether it uses Active Job"}
 _JOB_FIELDS: Final = {"queue": ("queue", "queue_name"), "retry": ("retry",)}
@@ -57,9 +56,10 @@ def options_question(draft: BridgeDraft, answers: dict[str, str]) -> str:
     if "default_" in example:
         example += " (a default is for the rows without a value of their own)"
     question = f"The relay cannot see the options of a class, so it needs to know {meanings}."
-    if draft.has_whole_jobs and "queue" not in answers:
+    # A job with its queue has been through its class, and so has an Active Job, whose body is the whole column.
+    if draft.has_whole_jobs and ("queue" not in answers or isinstance(draft.keys.get("body"), str)):
         return f"{question} The answer has the form: {example}"
-    answer = CLASS_DECIDES_FOR_WHOLE_JOBS if draft.has_whole_jobs else CLASS_DECIDES
+    answer = f"attributes = null, {CLASS_DECIDES}" if draft.has_whole_jobs else CLASS_DECIDES
     return (
         f"{question} If your poller calls perform_async or perform_later, and sets no option, the answer is: {answer}. "
         f"Otherwise it has the form: {example}"

@@ -17,7 +17,7 @@ from psycopg.sql import SQL, Composable, Composed
 
 from relay.admin import reshard
 from relay.adopt.cutover.saved_rows import Origin, UnclearColumns, kept_versions, read_shapes
-from relay.adopt.libraries.table_locks import enter_zone, update_of, wait_briefly, write_lock_script
+from relay.adopt.libraries.table_locks import set_zone, update_of, wait_briefly, write_lock_script
 from relay.adopt.library import Library, identifier
 from relay.adopt.polling.rows import COMMA, Column, saved_columns
 from relay.adopt.polling.transfer import JOB_ERRORS
@@ -150,7 +150,7 @@ def _restore_pages(
     # Within one transaction, no other session can rewrite the table, so the ctids stay valid.
     with database.transaction() as conn:
         conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
-        enter_zone(conn, adoption.adapter.session_zone)
+        set_zone(conn, adoption.adapter.session_zone)
         if not version or conn.execute(statement("adopt/cutover/rollback/halted"), pages).fetchall() != version:
             raise _sink_changed_error(pages["sink"])
         ctids = [ctid for (ctid,) in conn.execute(statement("adopt/cutover/rollback/returning"), pages)]

@@ -39,7 +39,12 @@ def begin_moving(conn: psycopg.Connection[Any], library: Library, adoption: str)
 def enter_zone(conn: psycopg.Connection[Any], zone: str) -> None:
     """Run the rest of a transaction that has begun in UTC in this time zone."""
     if zone != "UTC":
-        conn.execute(statement("adopt/libraries/table_locks/enter_zone"), {"zone": zone})
+        set_zone(conn, zone)
+
+
+def set_zone(conn: psycopg.Connection[Any], zone: str) -> None:
+    """Run the rest of any transaction in this time zone."""
+    conn.execute(statement("adopt/libraries/table_locks/set_zone"), {"zone": zone})
 
 
 def wait_briefly(conn: psycopg.Connection[Any]) -> None:

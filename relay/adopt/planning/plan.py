@@ -30,6 +30,7 @@ from relay.adopt.planning.capture import Capture, plan_capture, read_metadata
 from relay.adopt.planning.discovery import is_queue
 from relay.adopt.planning.drafts.draft import Draft
 from relay.adopt.planning.drafts.drafting import draft_columns, fit_to_sink
+from relay.adopt.planning.drafts.job_format import has_class_names
 from relay.adopt.planning.drafts.outbox import IS_CAPTURED, draft_outbox, first_warning
 from relay.adopt.planning.toml_text import escaped, section
 from relay.adopt.polling.skipped import Skipped
@@ -43,7 +44,6 @@ from relay.config.validation import fields_of
 from relay.database.connection import Database
 from relay.errors import ActionRequired, ConfigError, UsageError
 from sinks.base import BadOption
-from sinks.shared.names import are_class_names
 
 Relation = tuple[str, str]
 
@@ -68,7 +68,6 @@ class Plan:
     """The version of the library's schema; None if it is unknown."""
     waiting: int | None = None
     """The number of due and scheduled jobs; None if there is a `problem`."""
-    kinds: list[str] = field(default_factory=list)
     queues: list[str] = field(default_factory=list)
     skipped: list[Skipped] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
@@ -239,6 +238,9 @@ class Planner:
                 draft_outbox(draft)
             sink = plan_sinks.for_custom_table(draft.keys, self._sink_type, self._existing)
             fit_to_sink(draft, plan_sinks.keys_in_use(self._existing, sink))
+            if "naming" in sink and has_class_names(draft):
+                # The conversion would turn SMS into Sms.
+                del sink["naming"]
         location = {} if table[0] == Table.schema else {"schema": table[0]}
         location["table"] = table[1]
         keys = draft.keys
@@ -265,9 +267,6 @@ class Planner:
                 )
                 if not plan.problem:
                     plan.questions += self._progress_questions(adoption)
-        if plan.kinds and are_class_names(plan.kinds):
-            # The conversion would turn SMS into Sms.
-            sink.pop("naming", None)
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
         plan.warning = plan.warning or first_warning(draft)
@@ -333,7 +332,6 @@ class Planner:
             plan.problem = plan_sinks.refusal(inventory, sink)
             warnings = inventory.warnings
             plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
-            plan.kinds = sorted({count.kind for count in inventory.counts if count.kind is not None})
             plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
         grant_warnings = self._add_grants(plan, adoption)
         if adoption.is_bridge:

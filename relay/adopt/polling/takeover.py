@@ -10,6 +10,7 @@ import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.libraries.custom_table.fragments import COMMA, TRUE, raw
+from relay.adopt.libraries.custom_table.options import columns_of
 from relay.adopt.libraries.table import Table
 from relay.adopt.polling.reading import read_rows, take_params
 from relay.basics.statements import statement
@@ -74,11 +75,17 @@ class Takeover:
 
     def _read(self, conn: psycopg.Connection[Any], name: str, ids: list[str]) -> dict[str, str | None]:
         table = Table.of(self._adoption.adapter)
-        names = sorted(name for name in table.options.condition_columns if name in table.sql.types)
-        columns = COMMA.join([TRUE, *map(raw, names)])
+        columns = COMMA.join([TRUE, *map(raw, _condition_columns(table))])
         query = _sql(name, **table.names(), columns=columns)
         params = {**take_params(self._adoption), "ids": ids, "limit": WATCHED_ROWS}
         return dict(read_rows(conn, self._adoption, query, params))
+
+
+def _condition_columns(table: Table) -> list[str]:
+    """Return the columns that decide whether a row waits. A condition's SQL may also name another table's columns."""
+    names = {name for source in table.sql.waiting_by_source() for name in columns_of(source)}
+    columns = table.definition.columns.values() if table.definition else ()
+    return [column.name for column in columns if column.name in names and column.is_readable]
 
 
 def _may_wait(adoption: AdoptionSettings) -> bool:

@@ -100,7 +100,7 @@ def diagnose(records: Sequence[ConsumerRecord], partitions: Mapping[str, int], o
         # A few keys give too little evidence against one stray record, unless each has many records.
         usual_count = median(counts.values())
         usual_placements = [placement for placement in placements if 2 * counts[placement] > usual_count]
-        if len(usual_placements) >= MIN_KEYS:
+        if len(usual_placements) >= max(MIN_KEYS, MIN_AGREEMENT * len(placements)):
             partitioner = _likeliest_partitioner(usual_placements, our_partitioner)
     if partitioner is None:
         return Diagnosis(None, "custom", f"the producer uses a custom partitioner, {_REMEDY}")

@@ -9,8 +9,7 @@ select s.xmin::text from relay.sinks s where s.name = %(sink)s and s.resharding 
 -- Constraints are checked immediately, so that a refused job fails in its own savepoint instead of at the commit. The timeout
 -- releases the locks of a frozen command. relay.rolling_back keeps the head-start trigger from delaying restored jobs.
 set constraints all immediate;
-select set_config('idle_in_transaction_session_timeout', '15s', true), set_config('relay.rolling_back', 'on', true),
-       set_config('TimeZone', 'UTC', true)
+select set_config('idle_in_transaction_session_timeout', '15s', true), set_config('relay.rolling_back', 'on', true)
 
 -- name: returning
 -- Locks the restorable messages in a range of outbox pages. A message that may have been sent already needs `force`.

@@ -25,5 +25,5 @@ update {table} t set {column} = t.{column}
 -- Much less than deadlock_timeout, whose default is one second.
 select set_config('lock_timeout', '200ms', true)
 
--- name: enter_zone
+-- name: set_zone
 select set_config('TimeZone', %(zone)s, true)

@@ -5,7 +5,7 @@ from relay.adopt.bridge.answers.rows import answer_condition, propose_order
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.libraries.custom_table.checks import TIMES
 from relay.adopt.planning.drafts.draft import EPOCH_S, TIME_LIKE_TYPES, sql
-from relay.adopt.planning.drafts.job_format import keep_due_time
+from relay.adopt.planning.drafts.job_format import keep_due_time, times_in_jobs
 
 
 def answer_delay(draft: BridgeDraft, text: str) -> None:
@@ -18,7 +18,7 @@ def answer_delay(draft: BridgeDraft, text: str) -> None:
     draft.answered.add("at")
     draft.doubts.pop("at", None)
     is_other_time = former_time not in (None, former_delay, draft.delay, sql(f"to_timestamp({text})"))
-    if draft.delay and is_other_time and not was_stated:
+    if draft.delay and is_other_time and not was_stated and former_time not in times_in_jobs(draft):
         keep_due_time(draft, draft.delay)
     if draft.delay or former_time == former_delay:
         draft.answer("run_at", draft.delay or "")

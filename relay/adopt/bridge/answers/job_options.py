@@ -5,7 +5,7 @@ from typing import Final
 
 from relay.adopt.bridge.answers.expressions import checked_type
 from relay.adopt.bridge.draft import BridgeDraft
-from relay.adopt.bridge.job_options import CLASS_DECIDES, CLASS_DECIDES_FOR_WHOLE_JOBS, ENQUEUER
+from relay.adopt.bridge.job_options import CLASS_DECIDES, ENQUEUER
 from relay.adopt.bridge.poller_sql import constant
 from relay.adopt.libraries.custom_table.checks import NUMBERS
 from relay.adopt.planning.drafts.draft import sql
@@ -17,7 +17,9 @@ DEFAULT_QUEUE_START: Final = "{header.queue:"
 
 def refuse_contradiction(parts: Set[str]) -> None:
     """Raise `UsageError` if one answer both leaves the options to the class, and states one that it would decide."""
-    stated_parts = sorted(parts & {"retry", "default_retry", "active_job", "job"})
+    stated_parts = sorted(parts & {"retry", "default_retry", "active_job"})
+    if "job" in parts and "attributes" not in parts:
+        stated_parts.append("job")
     if "options" in parts and stated_parts:
         raise UsageError(
             f"expected either {CLASS_DECIDES} or {', '.join(stated_parts)}, got both. A class decides on its retries, "
@@ -61,10 +63,7 @@ def _leave_to_class(draft: BridgeDraft, text: str) -> None:
     if text.lower().strip("'") != "class":
         raise UsageError(f"options: expected {CLASS_DECIDES}, or else queue, retry and active_job")
     if draft.has_whole_jobs:
-        raise UsageError(
-            "options: a whole job has its own options, so give those that it lacks. If your poller uses only its class "
-            f"and its arguments, the answer is: {CLASS_DECIDES_FOR_WHOLE_JOBS}"
-        )
+        raise UsageError("options: a whole job has its own options, so give those that it lacks")
     draft.answer("sink.enqueuer", draft.sink.get("enqueuer", ENQUEUER))
     for setting in ("max_attempts", "sink.retry", "sink.active_job"):
         draft.answer(setting, "")

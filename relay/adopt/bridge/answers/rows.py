@@ -32,7 +32,7 @@ from relay.adopt.libraries.sql_text import (
     without_qualifier,
 )
 from relay.adopt.planning.drafts.draft import sql
-from relay.adopt.planning.drafts.job_format import active_job_due_time, sidekiq_due_time
+from relay.adopt.planning.drafts.job_format import times_in_jobs
 from relay.adopt.planning.drafts.order import draft_order
 from relay.errors import UsageError
 
@@ -86,8 +86,7 @@ def _distribute(draft: BridgeDraft, terms: list[str]) -> bool:
         draft.known_states = {name: keys.get(name) for name in ("state", "running", "failed")}
     state = draft.known_states.get("state")
     # The time that a poller passes to Sidekiq stays, because the condition leaves that delay to Sidekiq.
-    columns = draft.definition.columns.values()
-    delays = [draft.delay, *map(sidekiq_due_time, columns), *map(active_job_due_time, columns)]
+    delays = [draft.delay, *times_in_jobs(draft)]
     times: dict[str, Any] = {}
     if former_run_at and former_run_at in delays:
         times["run_at"] = former_run_at

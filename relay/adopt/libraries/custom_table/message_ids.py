@@ -10,7 +10,7 @@ from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import Column, Definition
 from relay.adopt.libraries.custom_table.checks import JSON_TYPES, TIMES
 from relay.adopt.libraries.custom_table.fragments import COMMA, Fragments, literal, raw
-from relay.adopt.libraries.custom_table.options import TableOptions
+from relay.adopt.libraries.custom_table.options import TableOptions, columns_of
 from relay.basics.statements import statement
 
 
@@ -56,20 +56,18 @@ def _tells_events_apart(column: Column, sql: Fragments) -> bool:
     options = sql.options
     if column.name in sql.id_columns():
         return True
-    # The body is hashed as it is sent. A computed column can fail, although no setting names it.
-    if column.name == options.body or column.is_computed or not column.is_readable:
+    # The body is hashed as it is sent.
+    if column.name in (options.body, options.attempts) or not column.is_readable:
         return False
-    if column.name in options.condition_columns and column.name != options.attempts:
+    if any(column.name in columns_of(source) for source in (*sql.waiting_by_source(), options.run_at)):
         return True
-    # Other documents can be large.
+    # Other documents can be large. A computed column can fail, although no setting names it.
     is_document = column.type in (*JSON_TYPES, "bytea")
-    return not is_document and not _records_sending(column, options)
+    return not (is_document or column.is_computed or _records_sending(column, options))
 
 
 def _records_sending(column: Column, options: TableOptions) -> bool:
     """Return whether a column is known to say only how sending went. An unknown name may stand for `updated_at`."""
-    if column.name == options.attempts:
-        return True
     name = words.plain(column.name)
     is_known = words.meaning_of_mark(name) or name in words.ATTEMPTS or words.ERROR.search(name)
     return column.name in options.changes and bool(is_known)

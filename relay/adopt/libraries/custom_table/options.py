@@ -176,12 +176,6 @@ class TableOptions(LibraryOptions):
         return [condition for condition in (self.waiting, where) if isinstance(condition, Expression)]
 
     @property
-    def condition_columns(self) -> set[str]:
-        """The result of `columns_of` for all the settings that decide whether a row is due."""
-        sources = (self.state, self.run_at, self.locked_until, *self.empty, *self.conditions)
-        return {name for source in sources for name in columns_of(source)}
-
-    @property
     def sorting(self) -> dict[Source, bool]:
         """The sort keys of the jobs, each mapped to True if it is descending."""
         if self.order:

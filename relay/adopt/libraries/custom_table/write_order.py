@@ -83,7 +83,8 @@ def tie_position(definition: Definition, options: TableOptions) -> int | None:
 
 
 def _may_be_random(id_column: Column) -> bool:
-    return id_column.type in _RANDOM_TYPES and not _TIME_BASED_UUID.search(id_column.default or "")
+    # Other implementations of UUIDv7 than PostgreSQL's own can be random within a millisecond.
+    return id_column.type in _RANDOM_TYPES and id_column.default != "uuidv7()"
 
 
 def _is_time(definition: Definition, options: TableOptions, source: Source) -> bool:

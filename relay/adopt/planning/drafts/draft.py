@@ -17,6 +17,7 @@ from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES
 from relay.adopt.libraries.custom_table.vocabulary import looks_like_outbox, plain
 from relay.adopt.libraries.sql_text import conjunction, names_in
 from relay.config.interpolation import strings_of
+from relay.config.job_options import options_of_headers
 
 TEXTS: Final = ("text", "character varying", "character")
 JSONS: Final = ("json", "jsonb")
@@ -81,6 +82,11 @@ class Draft:
         """Like `set`, but the question is only a `hint`."""
         self.set(key, value)
         self.hint(key, question)
+
+    @property
+    def has_whole_jobs(self) -> bool:
+        """True if the rows say by themselves how Sidekiq runs them."""
+        return "active_job" in options_of_headers(self.keys)
 
     def columns_in(self, value: Any) -> list[Column]:
         """Return the columns that the value of a setting names, or that its SQL reads."""

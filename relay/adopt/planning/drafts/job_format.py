@@ -9,6 +9,7 @@ from relay.adopt.libraries.custom_table.vocabulary import HEADERS, plain
 from relay.adopt.libraries.sql_text import names_in, quoted
 from relay.adopt.planning.drafts.contents import as_json
 from relay.adopt.planning.drafts.draft import Draft, sql
+from sinks.shared.names import are_class_names
 
 _WRAPPERS: Final = ("ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper", "Sidekiq::ActiveJob::Wrapper")
 _ARGUMENTS: Final = frozenset({"args", "arguments", "kwargs"})
@@ -75,6 +76,17 @@ def _unpack_payload(draft: Draft, format_name: str) -> list[str]:
     return []
 
 
+def has_class_names(draft: Draft) -> bool:
+    """Return whether the sampled rows, finished ones included, show that the kinds are Ruby classes already."""
+    column = draft.column_of("kind")
+    if column is None:
+        return False
+    if isinstance(draft.keys["kind"], dict):
+        return draft.has_whole_jobs
+    kinds = draft.sample.frequent(column)
+    return bool(kinds) and are_class_names(kinds)
+
+
 def arguments_in(column: Column) -> str | dict[str, str]:
     """Return the setting `body` for a column of Sidekiq arguments, in which null stands for no arguments."""
     return column.name if column.not_null else sql(f"coalesce({column.quoted}, '[]')")
@@ -87,15 +99,21 @@ def unpack_sidekiq_job(draft: Draft, column: Column) -> str:
     _set_kind(draft, f"case when {job} ->> 'class' in ({wrappers}) then {job} ->> 'wrapped' else {job} ->> 'class' end")
     draft.set("body", sql(f"{as_json(column, 'json')} -> 'args'"))
     draft.hint("body", "Does anything look jobs up by the jid in their payload? The relay assigns a new jid.")
-    _hold_delay(draft, column, sidekiq_due_time(column))
+    _hold_delay(draft, column, _sidekiq_due_time(column))
     return f"({job} - 'args')"
 
 
-def sidekiq_due_time(column: Column) -> dict[str, str]:
+def times_in_jobs(draft: Draft) -> list[dict[str, str]]:
+    """Return each value of `run_at` that would be the time in a whole job."""
+    columns = draft.definition.columns.values()
+    return [*map(_sidekiq_due_time, columns), *map(_active_job_due_time, columns)]
+
+
+def _sidekiq_due_time(column: Column) -> dict[str, str]:
     return sql(f"to_timestamp(({as_json(column, 'jsonb')} ->> 'at')::float8)")
 
 
-def active_job_due_time(column: Column) -> dict[str, str]:
+def _active_job_due_time(column: Column) -> dict[str, str]:
     # Rails writes this time in ISO 8601, with its zone.
     return sql(f"({as_json(column, 'jsonb')} ->> 'scheduled_at')::timestamptz")
 
@@ -131,7 +149,7 @@ def unpack_active_job(draft: Draft, column: Column) -> str:
     job = as_json(column, "jsonb")
     _set_kind(draft, f"{job} ->> 'job_class'")
     draft.set("body", column.name)
-    _hold_delay(draft, column, active_job_due_time(column))
+    _hold_delay(draft, column, _active_job_due_time(column))
     return f"jsonb_build_object('class', {quoted(_WRAPPERS[0])}, 'queue', {job} -> 'queue_name')"
 
 

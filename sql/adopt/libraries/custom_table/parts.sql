@@ -116,7 +116,8 @@ t.cmin::text::bigint, t.ctid
 age(t.xmin)
 
 -- name: is_whole_second
-{value} = date_trunc('second', {value})
+-- Rows without a time can come from any transaction too.
+({value} <> date_trunc('second', {value})) is not true
 
 -- name: works
 ({candidates} and {value} <> all ({failing}::text[]))

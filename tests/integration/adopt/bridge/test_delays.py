@@ -79,13 +79,19 @@ def test_a_delay_counts_from_the_move_and_the_due_time_stays(team, sidekiq, redi
     assert team.sql(f"select id from jobs where {UNSENT}") == [(4,)]
 
 
-@pytest.mark.parametrize("at", ["run_at", "delay"])
-@pytest.mark.parametrize("where", [[], [f"--where={UNSENT}"]])
-def test_the_pollers_time_holds_a_whole_job(team, sidekiq, redis_client, at, where):
+@pytest.mark.parametrize(
+    ("at", "answer", "where"),
+    [
+        ("run_at", "at = run_at, job = payload", [f"--where={UNSENT}"]),
+        ("delay", "at = delay, job = payload", []),
+        ("delay", "job = payload, at = delay", []),
+    ],
+)
+def test_the_pollers_time_replaces_that_of_a_whole_job(team, sidekiq, redis_client, at, answer, where):
     team.sql("""create table jobs (id serial primary key, payload jsonb not null, finished_at timestamptz,
                                    run_at timestamptz not null default now(), delay int not null default 0)""")
-    assert team.init(*sidekiq, *where, f"--send=at = {at}, job = payload")[0] == 0
-    team.sql("""insert into jobs (payload) select jsonb_build_object('class', 'Note', 'args', array[n])
+    assert team.init(*sidekiq, *where, f"--send={answer}")[0] == 0
+    team.sql("""insert into jobs (payload) select jsonb_build_object('class', 'Note', 'args', array[n], 'at', 9e9)
                   from generate_series(1, 2) n""")
     team.sql(f"update jobs set {at} = {TOMORROW if at == 'run_at' else 86400} where id = 2")
     assert sent_numbers(team, redis_client) == [1]

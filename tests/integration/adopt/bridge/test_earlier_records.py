@@ -141,6 +141,15 @@ def test_rows_that_the_poller_has_sent_and_kept_are_a_resend(shop, has_times, se
     assert (code, document["error"]["message"]) == (3, Facts("resend ... --accept records_differ"))
 
 
+def test_an_equal_event_from_long_before_the_row_is_no_resend(shop):
+    shop.date_rows()
+    shop.clock_lag_s = 120
+    shop.send(changed)
+    shop.write(changed)
+    code, document = shop.init()
+    assert (code, "resend" in json.dumps(document["records"])) == (0, False)
+
+
 def test_a_poller_whose_clock_is_behind_has_still_sent_its_rows(shop):
     shop.date_rows()
     shop.write(paid)

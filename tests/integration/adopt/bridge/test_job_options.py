@@ -122,6 +122,10 @@ def test_an_empty_table_does_not_show_that_its_whole_jobs_have_options(team, bro
     stage(team)
     document = team.init(*broker, *STAGED_FACTS, "--send=job = payload")[1]
     assert asked_parts(document) == ["default_queue", "default_retry"]
+    question = team.init(*broker, *STAGED_FACTS, "--send=active_job = payload")[1]["questions"]["options"]
+    assert "options = class" not in question
+    answers = ("--send=job = payload", "--send=attributes = null, options = class")
+    assert (team.init(*broker, *STAGED_FACTS, *answers)[0], sink_of(team)) == (0, {"enqueuer": "OutboxEnqueuer"})
 
 
 def test_the_class_can_decide_for_a_payload_with_only_a_class_and_arguments(team, broker, redis_client):

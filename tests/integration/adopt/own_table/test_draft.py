@@ -93,7 +93,7 @@ def test_it_leaves_open_which_rows_wait_if_nothing_tells(shop):
 @pytest.mark.parametrize(("kind", "naming"), [("SMS", None), ("send_sms", "PascalCase")])
 def test_names_are_converted_only_if_they_are_no_classes(shop, kind, naming):
     shop.create("create table jobs (id serial primary key, job_class text, args jsonb, finished_at timestamptz)")
-    shop.sql(f"insert into jobs (job_class, args) values ('{kind}', '[]')")
+    shop.sql(f"insert into jobs values (1, '{kind}', '[]', now()), (2, 'Report', '[]', null)")
     shop.owner.configure("")
     (sink,) = tomllib.loads(shop.owner("adopt", "plan", "--toml"))["sinks"].values()
     assert sink.get("naming") == naming

@@ -43,6 +43,25 @@ def test_a_trigger_hides_only_the_job_that_is_due_in_the_zone(shop, method, zone
     assert (shop.sql(HIDDEN), shop.messages()) == ([], [])
 
 
+@pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
+@pytest.mark.parametrize("is_moved", [True, False], ids=["from the outbox", "from its reservation"])
+def test_a_job_returns_to_its_table_in_the_zone(shop, zone, is_moved):
+    shop.create(f"{TABLE}; alter table jobs add seen_in text")
+    shop.describe(KEYS.format(zone=zone, method="reservation"))
+    shop.sql(f"""alter database "{shop.value("select current_database()")}" set timezone = 'Asia/Tehran'""")
+    shop.start(100)
+    mover = shop.mover()
+    shop.conn.execute(ADD, [zone])
+    if is_moved:
+        drain(mover)
+    shop.sql("""create function note_zone() returns trigger language plpgsql as $$
+                  begin new.seen_in := current_setting('TimeZone'); return new; end $$;
+                create trigger note_zone before insert or update on jobs for each row execute function note_zone()""")
+    mover.leave()
+    shop.owner("cutover", "rollback", "jobs", "--yes")
+    assert shop.sql("select status, seen_in from jobs where id = 1") == [("new", zone)]
+
+
 def test_a_claim_condition_leaves_the_zone_of_the_workers_session_alone(shop):
     shop.create(TABLE)
     shop.describe(KEYS.format(zone="Asia/Tokyo", method="condition"))

@@ -58,9 +58,10 @@ def test_the_events_of_one_transaction_keep_their_order(outbox, start, path, ord
     [
         ("timestamptz(1) default '2020-01-01 09:00:00.5Z'", "gen_random_uuid()"),
         ("timestamptz default '2020-01-01 09:00Z'", "gen_random_uuid()"),
+        ("timestamptz", "gen_random_uuid()"),
         ("timestamptz default '2020-01-01 09:00:00.123456Z'", "uuidv7()"),
     ],
-    ids=["a coarse type", "a scheduled time", "an id that grows"],
+    ids=["a coarse type", "a scheduled time", "no time", "an id that grows"],
 )
 def test_transactions_that_tie_and_rows_of_one_statement_keep_their_order(outbox, start, time, new_id):
     outbox.sql(RANDOM_IDS.replace("timestamptz not null default now()", time).replace("gen_random_uuid()", new_id))
