@@ -193,6 +193,26 @@ def test_a_change_time_or_a_version_counts_although_done_writes_it(outbox, start
     assert len(set(send_after_each(outbox, start(**BY_STATUS | {"done": done, "where": condition}), *changes))) == 3
 
 
+@pytest.mark.parametrize(
+    "settings",
+    [{}, {"run_at": "processed_at", "done": {"status": "sent", "processed_at": "null()"}}],
+    ids=["done does not write it", "it is the due time"],
+)
+def test_a_time_with_the_name_of_a_mark_counts_if_the_application_sets_it(outbox, start, settings):
+    times = "at timestamptz default now(), processed_at timestamptz default now()"
+    outbox.sql(f"create table events (id serial primary key, {times}, {STATUS_COLUMNS})")
+    changes = ["insert into events default values", "update events set status = 'new', processed_at = now()"]
+    assert len(set(send_after_each(outbox, start(**BY_STATUS | settings), *changes))) == 2
+
+
+@pytest.mark.parametrize("column", ["uuid", "text not null default ''"])
+def test_equal_messages_whose_rows_lack_their_own_id_get_different_ids(outbox, start, column):
+    outbox.sql(f"{TABLE}; alter table events add event_id {column}")
+    changes = ["insert into events default values"] * 2
+    changes.append("update events set sent_at = null, created_at = now() where id = 1")
+    assert len(set(send_after_each(outbox, start(message_id="event_id"), *changes))) == 3
+
+
 @pytest.mark.parametrize("column", ["t", "overlay", "j", "own_id", "row_facts"])
 def test_no_name_of_a_column_confuses_it(outbox, start, column):
     outbox.sql(f'{TABLE}; alter table events add "{column}" integer default 1')

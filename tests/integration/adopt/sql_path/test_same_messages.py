@@ -189,6 +189,15 @@ def test_each_listed_value_takes_its_path_and_gives_the_same_message(outbox, sta
             assert (found, list(paths)) == (expected, [path])
 
 
+def test_the_backslashes_of_a_text_that_is_not_json_arrive_unchanged(outbox, start):
+    text = r"C:\\share\101"
+    outbox.sql(f"{TABLE}; alter table events add line text")
+    outbox.sql("insert into events (line) values (%s)", text)
+    mover = start(body="line", otherwise="raw")
+    drain(mover)
+    assert (outbox.sql("select body from relay.outbox"), mover.paths) == ([(text.encode(),)], {"sql": 1})
+
+
 def test_a_head_start_that_a_finished_cutover_has_left_is_no_delay(outbox, start):
     outbox.sql(f"{TABLE}; alter table events add run_at timestamptz default '2999-01-01'")
     outbox.sql("insert into relay.head_starts (adoption, share, ends) values ('events', 100, '{2999-01-01}')")
