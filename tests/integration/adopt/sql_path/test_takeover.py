@@ -70,6 +70,15 @@ def test_time_without_a_due_row_does_not_count_even_across_a_restart(outbox, sta
     assert (run(mover, 14), run(mover, 1)) == (0, 1)
 
 
+def test_rows_that_the_bridge_would_not_send_yet_do_not_start_the_wait(outbox, start, run):
+    outbox.sql("alter table events add run_at timestamptz default now()")
+    outbox.sql("insert into events (kind, run_at) values ('paid', now() + '1 day'), ('other', now())")
+    mover = start(run_at="run_at", kinds=["paid"], **WAIT)
+    run(mover, 3600)
+    outbox.sql(ADD, 1)
+    assert (run(mover, 14), run(mover, 1)) == (0, 1)
+
+
 def test_a_row_that_only_expires_is_not_finished(outbox, start, run):
     outbox.sql(ADD, 3)
     outbox.sql("create table clock as select 0 as expired_up_to")
@@ -119,6 +128,16 @@ def test_a_table_that_a_relay_has_read_is_not_waited_for(outbox, start, run, his
     outbox.sql(history)
     outbox.sql(ADD, 1)
     assert run(start(**WAIT), 0) == 1
+
+
+def test_other_adoptions_and_a_capture_trigger_do_not_end_the_wait(outbox, start, run):
+    outbox.sql("""
+        insert into relay.source_tables (name, adoption) values ('public.mails', 'mails'), ('public.events', '');
+        insert into relay.cutovers (adoption, share, ledger) values ('mails', 100, gen_random_uuid())
+    """)
+    outbox.sql(ADD, 1)
+    mover = start(**WAIT)
+    assert (run(mover, 14), run(mover, 1)) == (0, 1)
 
 
 def test_no_row_is_sent_by_both_a_running_poller_and_a_new_relay(outbox):
