@@ -2,6 +2,8 @@
 
 import pytest
 
+from relay.adopt.cutover import delays
+from tests.harness.clock import ENDLESS_S
 from tests.integration.adopt.own_table.conftest import drain
 
 TABLE = """
@@ -60,6 +62,21 @@ def test_a_job_returns_to_its_table_in_the_zone(shop, zone, is_moved):
     mover.leave()
     shop.owner("cutover", "rollback", "jobs", "--yes")
     assert shop.sql("select status, seen_in from jobs where id = 1") == [("new", zone)]
+
+
+def test_a_relay_recognizes_its_own_delay_in_the_zone_and_ends_it_when_it_stops(shop, monkeypatch):
+    monkeypatch.setattr(delays, "MOVE_GRACE_S", ENDLESS_S)
+    shop.create(TABLE.replace("run_at timestamptz", "run_at timestamptz(0)").replace("(id, created_at)", "(id)"))
+    # Rendering an id with a time sets the zone too, which would hide a transaction that has not set it.
+    keys = KEYS.replace('["id", "created_at"]', '"id"') + 'scheduled = "now"'
+    shop.describe(keys.format(zone="Asia/Tokyo", method="delay"))
+    shop.start(100)
+    mover = shop.mover()
+    shop.app.execute("insert into jobs (send_at, run_at) values (now() at time zone 'Asia/Tokyo', '2020-01-01')")
+    mover.round()
+    assert (shop.sql(HIDDEN), shop.messages()) == ([(1,)], [])
+    mover.leave()
+    assert (shop.sql(HIDDEN), shop.messages()) == ([], [])
 
 
 def test_a_claim_condition_leaves_the_zone_of_the_workers_session_alone(shop):

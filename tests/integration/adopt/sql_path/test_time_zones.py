@@ -1,7 +1,9 @@
 """An adoption's SQL runs in its time zone, but its messages show times in UTC."""
 
+import psycopg
 import pytest
 
+from relay.adopt.inventory.backlog import count_backlog
 from relay.config.load import load
 from relay.errors import ConfigError
 from tests.integration.adopt.own_table.conftest import drain
@@ -32,6 +34,16 @@ def test_a_condition_and_an_update_mean_what_they_do_in_the_zone(outbox, start, 
     drain(mover)
     assert (outbox.sql("select key from relay.outbox"), mover.paths) == ([("-30",)], {path: 1})
     assert outbox.sql(f"select noted = sent_at at time zone '{zone}' from events where key = '-30'") == [(True,)]
+
+
+def test_a_row_that_is_not_due_in_the_zone_is_neither_counted_nor_held_up_by_a_lock(outbox, start):
+    outbox.sql(f"{LOCAL_TIMES}; insert into events (send_at) values (now() at time zone 'America/New_York' + '1 h')")
+    mover = start(time_zone="America/New_York", where="send_at <= now()")
+    drain(mover)
+    assert count_backlog(mover.database, mover.adoption, 100, is_checked=True).rows == 0
+    with psycopg.connect(outbox.url) as migration:
+        migration.execute("lock table events in share mode")
+        assert mover.run_round().problem is None
 
 
 @oldest_and_newest
@@ -74,6 +86,7 @@ def test_a_failing_row_with_a_time_in_its_id_stays_alone(outbox, start):
         {"where": "extract(hour from now()) between 8 and 18"},
         {"waiting": {"sql": "date_trunc('day', created_at) < date_trunc('day', now())"}},
         {"run_at": {"sql": "greatest(send_at, created_at)"}},
+        {"locked_until": {"sql": "greatest(send_at, created_at)"}},
         {"where": "exists (select from public.events e where e.send_at <= now())"},
         {"run_at": "send_at"},
     ],
