@@ -139,6 +139,15 @@ def test_a_job_that_its_table_no_longer_takes_is_sent(shop):
     assert (shop.messages("payload::text"), shop.value(RESERVED)) == (["[1]"], 0)
 
 
+def test_the_reserved_jobs_of_one_transaction_keep_their_order(shop):
+    table = TABLE.replace("id serial primary key", "id uuid primary key default gen_random_uuid()")
+    mover = begin(shop, 'key = "account"\norder = ["at", "id"]', table.replace("(id * 2)", "(2)"))
+    shop.app.execute("insert into jobs (account, payload) select 'a', n from generate_series(1, 20) n")
+    assert shop.value(RESERVED) == 20
+    drain(mover)
+    assert shop.messages("payload") == list(range(1, 21))
+
+
 def test_a_reserved_job_passes_no_job_of_its_key(shop):
     shop.create(TABLE)
     shop.describe(KEYS + 'key = "account"')

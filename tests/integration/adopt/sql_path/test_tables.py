@@ -53,6 +53,16 @@ def test_the_events_of_one_transaction_keep_their_order(outbox, start, path, ord
     assert (outbox.count(), outbox.sql(SHUFFLED_KEYS)) == (300, [(0,)])
 
 
+def test_an_event_that_gets_an_earlier_place_than_its_predecessor_stays_behind_it(outbox, start):
+    outbox.sql(f"{RANDOM_IDS}; insert into events default values; delete from events")
+    with psycopg.connect(outbox.url) as conn, autocommit(outbox.url) as other:
+        conn.execute("insert into events (key, payload) values ('k', '1')")
+        other.execute("vacuum (index_cleanup on, truncate off) events")
+        conn.execute("insert into events (key, payload) values ('k', '2')")
+    drain(start())
+    assert outbox.sql("select payload from relay.outbox order by id") == [(1,), (2,)]
+
+
 @pytest.mark.parametrize(
     ("time", "new_id"),
     [
@@ -105,6 +115,7 @@ def test_a_column_that_only_describes_a_row_cannot_stop_the_bridge(outbox, start
     ("change", "settings"),
     [
         ("rename key to other", {}),
+        ("rename created_at to other", {"max_attempts": {"sql": "length(created_at::text)"}, "sink": None}),
         ("rename created_at to other", {"order": ["created_at"]}),
         ("rename created_at to other", {"created_at": "created_at", "native_workers": "stop"}),
     ],
