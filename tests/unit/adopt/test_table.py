@@ -32,6 +32,20 @@ def check(types: dict[str, str], **options: Any) -> list[str]:
 
 
 @pytest.mark.parametrize(
+    ("headers", "missing"),
+    [
+        ("json_build_object('queue', queue, 'retry', 3, 'class', kind)", ["queue", "retry", "active_job"]),
+        ("json_build_object('sidekiq', json_build_object('queue', queue))", ["retry", "active_job"]),
+    ],
+)
+def test_only_the_header_sidekiq_states_a_bridges_job_options(tmp_path: Path, headers: str, missing: list[str]) -> None:
+    sink = '[sinks.jobs]\ntype = "sidekiq"\nurl = "redis://127.0.0.1"\n'
+    keys = 'library = "table"\ntable = "jobs"\nsink = "jobs"\nkind = "kind"\ndone = "delete"\nnative_workers = "none"\n'
+    text = f'{MEMORY}{sink}[adopt.jobs]\n{keys}headers = {{ sql = "{headers}" }}\n'
+    assert problems(tmp_path, text) == [Facts(f"add to [sinks.jobs]: {option} = ") for option in missing]
+
+
+@pytest.mark.parametrize(
     ("lines", "said"),
     [
         ('kind = "kind"', "adopt.jobs.table: ... got nothing"),

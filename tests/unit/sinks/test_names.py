@@ -85,6 +85,14 @@ def test_a_serialized_active_job_keeps_its_class():
     assert json.loads(jobs.write(one, "default", {"class": ACTIVE_JOB_CLASS}, scheduled=False))["wrapped"] == "A"
 
 
+def test_an_enqueuer_gets_the_name_and_the_arguments_but_no_option_of_the_class():
+    jobs = JobWriter(0, False, active_job=True, name_of=NamingOptions(names={"A": "B"}).name_of, enqueuer="Enqueuer")
+    attributes = {"retry": 0, "retry_for": 1, "dead": False, "tags": ["x"]}
+    job = json.loads(jobs.write(message(1, kind="A", payload=b"[7]"), "default", attributes, scheduled=False))
+    assert (job["class"], job["args"]) == ("Enqueuer", ["B", [7]])
+    assert {name: job[name] for name in attributes.keys() & job.keys()} == {"retry": True, "tags": ["x"]}
+
+
 def test_only_a_sidekiq_sink_warns_and_of_a_bounded_number_of_kinds():
     kinds = ["Fine", "::Also::Fine", "Not Fine", *(f"kind_{number}" for number in range(30))]
     assert name_warnings(NamingOptions(), kinds) == []

@@ -25,3 +25,12 @@ def test_a_bridge_that_shares_its_sink_is_new_until_a_relay_has_read_it(team, co
     assert warned(team) == ["mails"]
     team.relay("run", "--setup", "--drain")
     assert warned(team) == []
+
+
+def test_a_bridge_whose_unfinished_cutover_has_left_the_file_is_new_again(team, config):
+    team.sql(JOBS)
+    team.relay.configure(config + "[cutover.jobs]\n")
+    assert warned(team) == []
+    team.sql("insert into relay.cutovers (adoption, share, ledger) values ('jobs', 0, gen_random_uuid())")
+    team.relay.configure(config)
+    assert warned(team) == ["jobs"]

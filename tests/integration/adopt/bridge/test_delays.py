@@ -98,6 +98,13 @@ def test_the_pollers_time_replaces_that_of_a_whole_job(team, sidekiq, redis_clie
     assert team.sql(f"select id from jobs where {UNSENT}") == ([(2,)] if at == "run_at" else [])
 
 
+def test_a_row_without_a_due_time_is_still_sent_once_there_is_a_delay(team, sidekiq, redis_client):
+    team.sql(f"{JOBS} alter table jobs add delay int, alter run_at drop not null")
+    assert team.init(*sidekiq, "--send=at = delay")[0] == 0
+    team.sql(f"insert into jobs (job_class, args, run_at) values ('Note', '[1]', null), ('Note', '[2]', {TOMORROW})")
+    assert sent_numbers(team, redis_client) == [1]
+
+
 def test_rows_wait_in_their_table_again_without_the_delay(team, sidekiq):
     team.sql(f"{JOBS} alter table jobs add delay int")
     assert team.init(*sidekiq, "--send=at = delay")[0] == 0
