@@ -338,7 +338,9 @@ def get(port, path):
 @with_migration
 def test_the_rows_are_unchanged(release, before_and_after):
     (_, before), (_, after) = before_and_after
-    tables = "select relname from pg_class where relnamespace = 'relay'::regnamespace and relkind = 'r'"
+    # The history's daily tables may be renamed, so their rows are read through their parent.
+    tables = """select relname from pg_class where relnamespace = 'relay'::regnamespace and relkind = 'r'
+        and oid not in (select inhrelid from pg_inherits where inhparent = to_regclass('relay.history_batches'))"""
     if release.schema == 2:  # It counted an attempt at the claim, and marked the row.
         before.sql("""update relay.outbox set attempts = attempts - 1, claim_token = null
                        where claim_token in (select token from relay.claims)""")
