@@ -182,3 +182,12 @@ def test_the_setup_waits_for_a_migration_that_is_renewing_the_grants(team):
             wait_until(lambda: team.sql(waits) == [("advisory",)], timeout=60)
             migration.commit()
             assert process.wait(100) == 0
+
+
+def test_a_written_file_survives_changes_to_columns_outside_its_three_facts(team, sidekiq, redis_client):
+    team.sql(f"{JOBS} alter table jobs add attempts int not null default 0, add created_at timestamptz default now()")
+    assert team.init(*sidekiq, "--where=finished_at is null", "--done=finished_at = now()")[0] == 0
+    assert {"attempts", "created_at"} <= team.settings().keys()
+    team.sql(f"alter table jobs drop attempts; alter table jobs rename created_at to written_at; {ADD_JOBS}")
+    team.relay("run", "--drain")
+    assert redis_client.llen("queue:default") == 20
