@@ -10,7 +10,6 @@ import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.libraries.custom_table.fragments import COMMA, TRUE, raw
-from relay.adopt.libraries.custom_table.options import columns_of
 from relay.adopt.libraries.table import Table
 from relay.adopt.polling.reading import read_rows, take_params
 from relay.basics.statements import statement
@@ -83,7 +82,7 @@ class Takeover:
 
 def _condition_columns(table: Table) -> list[str]:
     """Return the columns that decide whether a row waits. A condition's SQL may also name another table's columns."""
-    names = {name for source in table.sql.waiting_by_source() for name in columns_of(source)}
+    names = table.sql.waiting_columns()
     columns = table.definition.columns.values() if table.definition else ()
     return [column.name for column in columns if column.name in names and column.is_readable]
 

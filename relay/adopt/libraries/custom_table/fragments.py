@@ -136,6 +136,10 @@ class Fragments:
         """Return the conditions that a waiting job meets, without guards, by their column or expression."""
         return {source: sql for sql, source in self._waiting_parts()}
 
+    def waiting_columns(self) -> set[str]:
+        """Return the names that the conditions of a waiting job may refer to, as `columns_of` does."""
+        return {name for source in self.waiting_by_source() for name in columns_of(source)}
+
     def running(self) -> Composable:
         options = self.options
         if options.running:

@@ -31,7 +31,7 @@ def row_facts(table: tuple[str, str], definition: Definition, sql: Fragments, *,
     own_id = definition.columns.get(options.message_id) if isinstance(options.message_id, str) else None
     if own_id and own_id.not_null and own_id.type == "uuid":
         return SQL("null::text")
-    columns = [column for column in definition.columns.values() if _tells_events_apart(column, sql)]
+    columns = _identifying_columns(definition, sql)
     may_repeat = _may_repeat_rows(definition, sql)
     version: Composable = SQL("null")
     if may_repeat:
@@ -52,18 +52,24 @@ def row_facts(table: tuple[str, str], definition: Definition, sql: Fragments, *,
     return sql.in_utc(facts)
 
 
-def _tells_events_apart(column: Column, sql: Fragments) -> bool:
+def _identifying_columns(definition: Definition, sql: Fragments) -> list[Column]:
     options = sql.options
-    if column.name in sql.id_columns():
-        return True
-    # The body is hashed as it is sent.
-    if column.name in (options.body, options.attempts) or not column.is_readable:
-        return False
-    if any(column.name in columns_of(source) for source in (*sql.waiting_by_source(), options.run_at)):
-        return True
-    # Other documents can be large. A computed column can fail, although no setting names it.
-    is_document = column.type in (*JSON_TYPES, "bytea")
-    return not (is_document or column.is_computed or _records_sending(column, options))
+    id_columns = sql.id_columns()
+    condition_columns = sql.waiting_columns() | columns_of(options.run_at)
+
+    def tells_events_apart(column: Column) -> bool:
+        if column.name in id_columns:
+            return True
+        # The body is hashed as it is sent.
+        if column.name in (options.body, options.attempts) or not column.is_readable:
+            return False
+        if column.name in condition_columns:
+            return True
+        # Other documents can be large. A computed column can fail, although no setting names it.
+        is_document = column.type in (*JSON_TYPES, "bytea")
+        return not (is_document or column.is_computed or _records_sending(column, options))
+
+    return list(filter(tells_events_apart, definition.columns.values()))
 
 
 def _records_sending(column: Column, options: TableOptions) -> bool:
