@@ -43,7 +43,10 @@ class Lease:
         """The `time.monotonic()` at which the lease ran out for lack of a renewal; None if it has not."""
 
     def renewed(self, requested_at: float) -> None:
-        """Restart the lease at `requested_at`, the `time.monotonic()` from before the renewal was requested."""
+        """Restart the lease at `requested_at`, the `time.monotonic()` from before the renewal was requested.
+
+        This also keeps a lease that has run out unnoticed. Its claim still exists, so no other relay has its messages.
+        """
         self._valid_until = requested_at + self._usable_s
 
     def lose(self) -> None:

@@ -4,10 +4,13 @@ import json
 import os
 import signal
 from collections import Counter
+from contextlib import closing
 
 import psycopg
 import pytest
 
+from relay.database.connection import Database
+from relay.maintenance.claim_reaper import reap
 from tests.harness import hosted_jobs
 from tests.harness.facts import Facts
 from tests.harness.job_sinks import HOOKS, KINDS, configure, job, numbers, release, story
@@ -133,10 +136,11 @@ def test_a_job_that_polls_ends_the_grace_period_early(outbox):
 def test_a_lost_lease_stops_a_job_before_it_runs_again(outbox, executor):
     configure(outbox, executor=executor, lease="3s", cleanup_timeout="30s")
     jobs = [job(outbox, kind, "spin") for kind in KINDS]
-    with outbox.relay() as relay:
+    with outbox.relay() as relay, closing(Database(outbox.url)) as database:
         wait_for(outbox, "begun", 2)
         relay.signal(signal.SIGSTOP)
-        wait_until(lambda: not outbox.count("locked_until > now()", table="claims"), what="the lease running out")
+        # Reap as another relay would. The relay could still renew a claim that has only expired, and keep its jobs.
+        wait_until(lambda: not reap(database) and not outbox.count(table="claims"), what="the claims being reaped")
         relay.signal(signal.SIGCONT)
         wait_until(lambda: all(len(story(outbox, number)) >= 3 for number in jobs), timeout=60, what="the second runs")
         assert [story(outbox, number)[:3] for number in jobs] == [["begun", "cleaned up", "begun"]] * 2
