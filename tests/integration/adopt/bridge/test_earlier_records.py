@@ -89,6 +89,14 @@ def test_a_few_busy_keys_outweigh_one_stray_record(shop):
     assert (shop.init()[0], shop.partitioner()) == (0, "fnv1a_random")
 
 
+@pytest.mark.parametrize(("busy_keys", "other_keys"), [(4, 1), (6, 6)])
+def test_too_few_busy_keys_do_not_outweigh_the_others(shop, busy_keys, other_keys):
+    shop.place(fnv1a, keys=KEYS[:busy_keys] * 25)
+    shop.place(lambda key, count: (fnv1a(key, count) + 1) % count, keys=KEYS[-other_keys:])
+    code, document = shop.init()
+    assert (code, shop.partitioner(), Facts("custom") in document["warnings"]) == (0, "murmur2_random", True)
+
+
 @pytest.mark.parametrize("later_keys", [0, 100])
 @pytest.mark.parametrize("partitioner", HASHES)
 def test_a_topic_that_has_grown_shows_its_partitioner(shop, partitioner, later_keys):

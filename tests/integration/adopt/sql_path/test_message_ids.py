@@ -18,12 +18,19 @@ from tests.harness.temporary_roles import role
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.sql_path.conftest import ADD, ADOPTION, TABLE, oldest_and_newest
 from tests.servers.base import autocommit, wait_until
-from tests.servers.postgres import new_cluster
+from tests.servers.postgres import DEFAULT_VERSION, new_cluster
 
 both_paths = pytest.mark.parametrize("path", ["sql", "python"])
 BARE = {"kind": None, "kind_is": "changed", "key": None, "headers": None, "empty": None}
 BY_STATUS = BARE | {"state": "status", "waiting": ["new", "retry"], "done": {"status": "sent", "sent_at": "now()"}}
 STATUS_COLUMNS = "payload json default '1', status text default 'new', sent_at timestamptz"
+FOREIGN_TABLE = """
+create extension postgres_fdw;
+create server itself foreign data wrapper postgres_fdw options (host '{host}', port '{port}', dbname '{dbname}');
+create user mapping for current_user server itself options (user '{user}');
+create foreign table events (id int, created_at timestamptz, payload json, status text, sent_at timestamptz)
+  server itself options (table_name 'stored')
+"""
 
 
 def ids(outbox):
@@ -134,6 +141,24 @@ def test_rows_that_differ_only_in_an_id_inside_a_document_get_different_ids(outb
     outbox.sql("""insert into events (doc) values ('{"id": "1", "args": [5]}'), ('{"id": "2", "args": [5]}')""")
     drain(start(path=path, **BARE, id={"sql": "doc ->> 'id'"}, body={"sql": "doc -> 'args'"}, done="delete"))
     assert len(set(ids(outbox))) == 2
+
+
+@both_paths
+@pytest.mark.parametrize(
+    ("postgres", "definition"),
+    [
+        (DEFAULT_VERSION, "create view events as select * from stored"),
+        # Only Debian's PostgreSQL has postgres_fdw.
+        pytest.param(15, FOREIGN_TABLE, marks=pytest.mark.long),
+    ],
+    ids=["view", "foreign table"],
+    indirect=["postgres"],
+)
+def test_a_repeated_row_gets_a_new_id_if_its_table_is_hidden(outbox, start, path, definition):
+    outbox.sql(f"create table stored (id serial primary key, created_at timestamptz, {STATUS_COLUMNS})")
+    outbox.sql(definition.format_map(psycopg.conninfo.conninfo_to_dict(outbox.url)))
+    add = "delete from stored; insert into stored (id, created_at) values (1, '2020-01-01')"
+    assert len(set(send_after_each(outbox, start(path=path, **BY_STATUS), add, add))) == 2
 
 
 def test_a_table_that_is_truncated_and_numbered_again_repeats_no_id(outbox, start):

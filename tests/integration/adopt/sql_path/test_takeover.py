@@ -3,11 +3,13 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import psycopg
 import pytest
 from structlog.testing import capture_logs
 
 from relay.adopt.libraries.custom_table.options import TableOptions
 from relay.adopt.polling import takeover
+from tests.harness.temporary_roles import role
 from tests.integration.adopt.sql_path.conftest import ADD, ADOPTION, TABLE
 from tests.servers.base import autocommit, wait_until
 
@@ -95,6 +97,20 @@ def test_a_row_that_is_updated_and_still_waits_is_not_finished(outbox, start, ru
     run(mover, 14)
     outbox.sql("update events set updated_at = now(), kind = 'changed'")
     assert run(mover, 1) == 1
+
+
+def test_the_wait_reads_no_column_whose_name_the_condition_uses_for_another_table(outbox, start, run):
+    outbox.sql("alter table events add secret text; create table switches as select 'on' as secret")
+    outbox.sql(ADD, 1)
+    with role(outbox.url, "bridge_", "login in role relay_worker") as url:
+        name = psycopg.conninfo.conninfo_to_dict(url)["user"]
+        outbox.sql(f"""
+            grant select (id, kind, key, payload, headers, created_at, sent_at), update (sent_at) on events to {name};
+            grant select on switches to {name}
+        """)
+        mover = start(url, where="exists (select from public.switches where secret = 'on')", **WAIT)
+        assert (run(mover, 14), run(mover, 1)) == (0, 1)
+        mover.database.close()
 
 
 def test_a_second_bridge_of_a_table_waits_for_its_own_old_reader(outbox, start, run):
