@@ -254,8 +254,8 @@ $old_tokens$
 -- 1. The cut-over lock of each adoption, with which every transfer from an adopted table begins.
 -- 2. relay.claims, with which every claim and every settle begins.
 -- 3. The outbox. Only this lock blocks writers, so its timeout is short.
--- 4. The other tables that running relays use all the time. A writer holds the outbox while its triggers read some of them, so they must
---    come later.
+-- 4. The other tables that running relays use all the time, or that an upgrade file changes. A writer holds the outbox while its triggers
+--    read some of them, so they must come later.
 --
 -- The first two waits are limited too, because other relays queue behind an upgrade that waits for a frozen relay.
 do $lock$
@@ -263,7 +263,7 @@ declare
   v_others constant text := (
     select string_agg(c.oid::regclass::text, ', ') from pg_class c
      where c.relnamespace = 'relay'::regnamespace
-       and c.relname in ('claims', 'stuck_keys', 'dead', 'sinks', 'routes', 'schedules', 'relays'));
+       and c.relname in ('claims', 'stuck_keys', 'dead', 'sinks', 'routes', 'schedules', 'relays', 'source_tables', 'audit', 'actions'));
   v_left_ms integer := 1000 * {outbox_wait_s};
   v_round_began timestamptz;
 begin

@@ -16,10 +16,12 @@ from relay.database.migrations import (
     BLOCKING_WARNING,
     CONCURRENT,
     LAST_SCANNING,
+    OLDEST_SCHEMA,
     Migration,
     migrations,
     renewals,
     script,
+    script_parts,
     steps,
 )
 from relay.errors import DatabaseUnavailable, SchemaMismatch
@@ -62,6 +64,11 @@ select (select indisvalid from pg_index where indexrelid = to_regclass('relay.ou
 """
 WAITING_BUILD = """
 select pid from pg_stat_progress_create_index where datname = current_database() and phase like 'waiting%'
+"""
+BLOCKING_LOCKS = """
+select relation::regclass::text from pg_locks
+ where pid = pg_backend_pid() and relation = any(%s)
+   and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
 """
 WRITE = "insert into relay.outbox (kind, payload) values ('Send', '{}')"
 
@@ -270,3 +277,16 @@ def test_autovacuum_yields_to_a_migration(relay_database_url, release, writer):
         writer.execute("alter system reset autovacuum_naptime")
         writer.execute("select pg_reload_conf()")
     assert upgrade(relay_database_url) == [NEXT]
+
+
+def test_an_upgrade_takes_all_its_table_locks_in_one_step(conn):
+    """Only that step can give way. A later lock is a deadlock with a statement that waits for an earlier one."""
+    fill_schema(conn, OLDEST_SCHEMA, 10)
+    tables = [oid for (oid,) in conn.execute("select oid from pg_class where relnamespace = 'relay'::regnamespace")]
+    locks_after = {}
+    with conn.transaction():
+        for name, text in script_parts(FILES[OLDEST_SCHEMA:], concurrently=True).items():
+            conn.execute(text.encode())
+            locks_after[name] = set(conn.execute(BLOCKING_LOCKS, [tables]))
+    assert ("relay.outbox",) in locks_after["lock_tables"]
+    assert set().union(*locks_after.values()) == locks_after["lock_tables"]

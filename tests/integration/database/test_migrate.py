@@ -335,13 +335,14 @@ def test_an_upgrade_that_waits_for_a_frozen_relay_blocks_no_writer_and_gives_up(
                 migration.result(timeout=30)
 
 
+@pytest.mark.parametrize("table", ["relays", "source_tables"])
 def test_an_upgrade_lets_a_statement_pass_that_holds_another_table_and_waits_for_the_outbox(
-    relay_database_url, second_file
+    table, relay_database_url, second_file
 ):
     """The script never retries, and a deadlock would stall the writers for a second."""
     with session(relay_database_url) as upgrade, session(relay_database_url) as poll, ThreadPoolExecutor(1) as pool:
         with poll.transaction():
-            poll.execute("select from relay.relays")
+            poll.execute(f"select from relay.{table}")
             result = pool.submit(upgrade.execute, script([second_file]).encode())
             is_pausing = "select from pg_stat_get_activity(%s) where wait_event = 'PgSleep'"
             with session(relay_database_url) as observer:
