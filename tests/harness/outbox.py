@@ -11,6 +11,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from http.client import HTTPConnection
 from pathlib import Path
+from signal import SIGSTOP
 from typing import Any
 
 import pytest
@@ -59,6 +60,8 @@ class Relay:
 
     def signal(self, number: int) -> None:
         os.kill(self.pid, number)
+        if number == SIGSTOP:
+            wait_until(self.server.is_frozen, interval=0.001, what="the relay freezing")
 
     def exit_code(self, timeout: float = 60.0) -> int:
         """Wait for its end."""

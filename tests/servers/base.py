@@ -198,8 +198,18 @@ class Server:
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
 
     def freeze(self) -> None:
-        """Stop its whole group in mid-air (SIGSTOP)."""
-        os.killpg(self.pid, signal.SIGSTOP)
+        """Stop its whole group in mid-air (SIGSTOP), and wait until it is frozen."""
+
+        def stop() -> bool:
+            # Each look repeats the signal, because the timer of an earlier freeze may thaw the server.
+            os.killpg(self.pid, signal.SIGSTOP)
+            return self.is_frozen()
+
+        wait_until(stop, interval=0.001, what=f"{self.name} freezing")
+
+    def is_frozen(self) -> bool:
+        """Whether all its threads have stopped. One thread takes SIGSTOP, and the others run until it gets a core."""
+        return os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
     def thaw(self) -> None:
         os.killpg(self.pid, signal.SIGCONT)

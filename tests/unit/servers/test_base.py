@@ -56,7 +56,9 @@ def test_a_server_that_ignores_the_signal_is_killed() -> None:
 
 def test_a_frozen_server_can_be_stopped() -> None:
     with run_server(["sleep", "60"], ready=lambda: True) as server:
+        assert not server.is_frozen()
         server.freeze()
+        assert server.is_frozen()
     assert server.process.returncode == -15
 
 
