@@ -336,20 +336,19 @@ def test_an_upgrade_that_waits_for_a_frozen_relay_blocks_no_writer_and_gives_up(
 
 
 @pytest.mark.parametrize("table", ["relays", "source_tables"])
-def test_an_upgrade_lets_a_statement_pass_that_holds_another_table_and_waits_for_the_outbox(
-    table, relay_database_url, second_file
-):
+def test_an_upgrade_lets_a_statement_pass_that_holds_another_table_and_waits_for_the_outbox(table, relay_database_url):
     """The script never retries, and a deadlock would stall the writers for a second."""
+    later = Migration(NEWEST.version + 1, "later", f"alter table relay.{table} add column later integer;")
     with session(relay_database_url) as upgrade, session(relay_database_url) as poll, ThreadPoolExecutor(1) as pool:
         with poll.transaction():
             poll.execute(f"select from relay.{table}")
-            result = pool.submit(upgrade.execute, script([second_file]).encode())
+            result = pool.submit(upgrade.execute, script([later]).encode())
             is_pausing = "select from pg_stat_get_activity(%s) where wait_event = 'PgSleep'"
             with session(relay_database_url) as observer:
                 wait_until(lambda: result.done() or observer.execute(is_pausing, [upgrade.info.backend_pid]).rowcount)
             poll.execute("select from relay.outbox")
         result.result()
-        assert version(poll) == second_file.version
+        assert version(poll) == later.version
 
 
 def test_an_upgrade_that_cannot_lock_another_table_stalls_writers_for_one_timeout(relay_database_url, second_file):
